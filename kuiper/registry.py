@@ -470,6 +470,13 @@ def exchanges(conf: Conf) -> int:
     return (algorithm.get(EXCHANGES) or 1) if EXCHANGES in algorithm.get("_beside_", ()) else 1
 
 
+def mixes_by_weights(conf: Conf) -> bool:
+    """Return True if peers weigh each neighbour's model by the graph's W."""
+    if uses(conf["algorithm"], "aggregator"):
+        return str(conf["aggregator"]["_target_"]).startswith("kuiper.aggregation.neighbours.")
+    return not {"mean", "mean_on_average"}.isdisjoint(conf["algorithm"].get("_graph_", ()))
+
+
 def cohort_f(f: int, nodes: int, rows: int) -> int:
     """Return the share of f declared Byzantine nodes expected in a cohort of so many rows, rounded up."""
     return math.ceil(f * rows / nodes)

@@ -125,8 +125,9 @@ def auto_gm(view: GramView, f: int, *, lamb: float | None = None, iterations: in
     Args:
         view: rows (n, d), any float dtype. Rows that are infinitely far are left out.
         f: declared Byzantine rows, 2f < n; it only sets how many may be infinitely far.
-        lamb: regularisation, in the unit of distances; larger makes the weights more even. None is n times the median
-            distance from the geometric median, which drops the rows beyond about twice that distance.
+        lamb: regularisation, in the unit of distances; larger makes the weights more even. None is 4 n times the
+            median distance from the geometric median, which drops the rows beyond about five times that distance.
+            With less, attackers that agree draw the result to themselves.
         iterations: alternations at most.
 
     Returns:
@@ -149,7 +150,7 @@ def auto_gm(view: GramView, f: int, *, lamb: float | None = None, iterations: in
         squared_m = view.squared_from(weights_m / weights_m.sum())
         distance_m = np.sqrt(squared_m)
         if lamb is None:
-            lamb = n * given.derive_radius(squared_m)
+            lamb = 4 * n * given.derive_radius(squared_m)
         loss = float(alpha_m[alpha_m > 0] @ distance_m[alpha_m > 0]) + lamb / 2 * float(alpha_m @ alpha_m)
         if not lamb or before - loss <= 1e-10 * loss:
             break

@@ -65,6 +65,7 @@ class Adversary:
         rules: those of receivers that each keep a state of their own; other receivers apply `rule`.
         publishes: the attackers send models, not gradients: they are servers.
         sides: returns the side (n,) of each node in gossip, True or False; called once, by attacks that ask for it.
+        edge_weights: returns W_ij for a step, a receiver and its senders. None if peers do not mix by them.
         servers: the Byzantine servers, None where there are none; this one has the workers.
         timing: when their rows arrive: 'first', before all honest ones, or 'device', as their device profiles say.
             None means 'device' without an attack and for attacks on data, and 'first' otherwise.
@@ -82,6 +83,7 @@ class Adversary:
     rules: dict[int, Rule | SplitRule] = field(default_factory=dict)
     publishes: bool = False
     sides: Callable[[], np.ndarray] | None = None
+    edge_weights: Callable[[int, int, np.ndarray], np.ndarray] | None = field(default=None, init=False)
     servers: Adversary | None = None
     timing: str | None = None
     undoing: Undoing = nullcontext
@@ -258,6 +260,9 @@ class Adversary:
             given["generator"] = random.numpy_generator(self.seed, "attack", 0, draw)
         if "across" in self.takes and receiver is not None:
             given["across"] = self._side_of[nodes[~is_bad][1:]] != self._side_of[receiver]
+        if "pulls" in self.takes and receiver is not None and self.edge_weights:
+            weights = self.edge_weights(draw, receiver, nodes[1:])
+            given["pulls"] = weights[~is_bad[1:]] / weights[is_bad[1:]].mean() if np.ptp(weights) else None
         chosen = _selection(~is_bad)
         honest = rows[chosen] if isinstance(chosen, slice) else rows.index_select(0, chosen.to(rows.device))
         if isinstance(self.attack, UserFunction) and receiver is None:

@@ -1,20 +1,22 @@
 """Attacks on gossip: neighbours are pushed away from each other, or hear nothing of each other."""
 
+import numpy as np
 from torch import Tensor
 
 from kuiper.errors import JobFailed
 
 
-def dissensus(honest_hd: Tensor, count: int, *, eps: float = 1.0) -> Tensor:
-    """x_i - eps sum over honest k of (x_k - x_i) / count (He, Karimireddy & Jaggi 2022, definition 3).
+def dissensus(honest_hd: Tensor, count: int, *, eps: float = 1.0, pulls: np.ndarray | None = None) -> Tensor:
+    """x_i - eps sum over honest k of W_ik (x_k - x_i) / sum over attackers j of W_ij.
 
-    Together the attackers cancel the honest neighbours' pull on the node, eps times; all neighbours have the
-    same weight.
+    Together the attackers cancel the honest neighbours' pull on the node, eps times (He, Karimireddy & Jaggi 2022,
+    definition 3).
 
     Args:
         honest_hd: (1 + h, d): the receiver's own row, then those of its honest neighbours; not changed.
         count: attackers among its neighbours.
         eps: 1 undoes the honest neighbours' pull.
+        pulls: (h,) W_ik, as multiples of the attackers' mean weight. None: all neighbours have the same weight.
 
     Returns:
         (count, d) in the input's dtype: one row expanded: copy it before you write to it.
@@ -23,7 +25,8 @@ def dissensus(honest_hd: Tensor, count: int, *, eps: float = 1.0) -> Tensor:
         JobFailed: there is no receiver's row.
     """
     own_d = _own(honest_hd).double()
-    pull_d = (honest_hd[1:].double() - own_d).sum(0)
+    away_hd = honest_hd[1:].double() - own_d
+    pull_d = away_hd.sum(0) if pulls is None else own_d.new_tensor(pulls) @ away_hd
     return (own_d - eps * pull_d / max(count, 1)).to(honest_hd.dtype).expand(count, -1)
 
 

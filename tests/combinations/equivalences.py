@@ -103,8 +103,6 @@ def _inline_parts(job: Job) -> Job | None:
     # A function has the defaults for gradients, and only a named choice gets those for updates and models.
     if job.has("attack=alie", "attack=little") and (algorithm.get("_cohort_") or registry.uses(algorithm, "topology")):
         written["attack"]["z"] = 1.5
-    if job.has("aggregator=sign_majority") and (algorithm.get("_cohort_") or job.has("algorithm=diloco")):
-        written["aggregator"]["magnitude"] = None
     return job.changed(**written) if written else None
 
 

@@ -10,6 +10,9 @@ from kuiper.results.corrections.stored_run import StoredRun
 OWN, BUILT_IN = {"dataset": {"_target_": "mine.data"}}, {"dataset": {"_target_": "kuiper.data.datasets.small.digits"}}
 BY_CLIENT = OWN | {"partition": {"_by_client_": True}}
 ATTACKED = {"local_update": {"_target_": "mine.train"}, "num_byzantine": 2}
+AUTO_GM, FEDBUFF = {"_target_": "kuiper.aggregation.geometric_median.auto_gm"}, {"algorithm": {"max_staleness": 20}}
+CHOICE = {"selector": {"_target_": "kuiper.selection.power_of_choice.PowerOfChoice"}}
+DISSENSUS = {"algorithm": {"_graph_": ["mean"]}, "attack": {"_target_": "kuiper.attacks.dissensus.dissensus"}}
 CASES = [
     ("list of test sets", True, BY_CLIENT, "", {"nodes_set": "test", "nodes_left_out": 3}),
     ("list of test sets", False, BY_CLIENT, "", {"nodes_set": "test"}),
@@ -29,6 +32,17 @@ CASES = [
     ("type of the labels", True, ATTACKED | BUILT_IN, "Counter(y for _, y in local_data)", {}),
     ("type of the labels", False, ATTACKED | OWN, "Counter(y for _, y in local_data)", {}),
     ("type of the labels", False, ATTACKED | BUILT_IN, "DataLoader(local_data)", {}),
+    ("signguard", True, {"aggregator": {"base": {"_target_": "kuiper.aggregation.clusters.signguard"}}}, "", {}),
+    ("signguard", False, {"aggregator": {"_target_": "mine.signguard"}}, "", {}),
+    ("auto_gm", True, {"aggregator": {"base": AUTO_GM | {"lamb": None}}}, "", {}),
+    ("auto_gm", False, {"aggregator": AUTO_GM | {"lamb": 20}}, "", {}),
+    ("step of fedbuff", True, FEDBUFF, "", {"event": "step", "staleness": [0, 1]}),
+    ("step of fedbuff", False, FEDBUFF, "", {"event": "step", "staleness": [0, 0]}),
+    ("step of fedbuff", False, FEDBUFF | {"aggregator": {"_name_": "median"}}, "", {"event": "step", "staleness": [0, 1]}),
+    ("power_of_choice", True, CHOICE, "", {}),
+    ("power_of_choice", False, CHOICE | {"algorithm": {"local_epochs": 1.0}}, "", {}),
+    ("dissensus", True, DISSENSUS | {"topology": {"_name_": "erdos_renyi"}}, "", {}),
+    ("dissensus", False, DISSENSUS | {"topology": {"_name_": "ring"}}, "", {}),
 ]
 """Words of a correction's subject, whether it affects the run, and the run's job_conf, module and evaluation."""
 

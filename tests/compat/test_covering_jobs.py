@@ -12,7 +12,7 @@ from tests.compat.stored import RELEASES, VERSIONS
 
 JOBS_PER_ROW = 100
 JOBS = lzma.decompress((RELEASES / VERSIONS[-1] / "covering.jsonl.xz").read_bytes()).decode().splitlines()
-ASKED: tuple[str, ...] = ()
+ASKED: tuple[str, ...] = ("job_conf.f",)
 """The keys for which `check` now asks, where a job gave a wrong result."""
 
 

@@ -137,7 +137,7 @@ RULES = [
     _row("rfa", inside=False, translation=False, orthogonal=True),
     _row("medoid", orthogonal=True),
     # It ends where its objective, which is flat at the best point, moves by less than 1e-10.
-    _row("auto_gm", inside=False, scale=False, odd=False, orthogonal=True, tolerance=1e-5),
+    _row("auto_gm", inside=False, orthogonal=True, tolerance=1e-5),
     _row("centered_clipping", inside=False, translation=False, orthogonal=True, identical=False, hull=False),
     _row("ctma", orthogonal=True, kappa=partial(_around, _median)),
     _row("ctma-trimmed_mean", {"ctma": {"base": "trimmed_mean"}}, kappa=partial(_around, _trimmed)),
@@ -149,7 +149,7 @@ RULES = [
     _row("signguard", inside=False, translation=False, odd=False, hull=False, untied=_odd),
     _row("clipped_clustering", inside=False, translation=False, orthogonal=True, hull=False, untied=_odd),
     _row("fltrust", trusts=True, inside=False, translation=False, orthogonal=True, hull=False),
-    _row("sign_majority", inside=False, translation=False, scale=False, odd=False, identical=False,
+    _row("sign_majority", inside=False, translation=False, identical=False,
          hull=False),
     # Noise is drawn by coordinate: it follows no change of the rows but their order.
     _row("flame", inside=False, translation=False, scale=False, odd=False, identical=False, hull=False),

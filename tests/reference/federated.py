@@ -127,11 +127,11 @@ def feddyn(run, alpha, **_):
 
 @case(ROUNDS, buffer=2, concurrency=5, local_steps=K, weighting="samples")
 def fedbuff(run, **_):
-    """The staleness weights are normalised to sum to 1."""
+    """The sum of the discounted updates, as in the authors' FLSim, over the undiscounted weights, as in the paper."""
     models, lines = {1: run.start}, run.events("step")
     assert any(len(set(line["staleness"])) > 1 for line in lines)
     for t, line in enumerate(lines, 1):
         clients, staleness = line["clients"], np.array(line["staleness"], int)
         updates = [train(run, models[t - s], i, int(t - s)) for i, s in zip(clients, staleness, strict=True)]
-        models[t + 1] = models[t] + np.average(updates, 0, run.samples[clients] / np.sqrt(1 + staleness))
+        models[t + 1] = models[t] + np.average(updates / np.sqrt(1 + staleness)[:, None], 0, run.samples[clients])
         yield models[t + 1]

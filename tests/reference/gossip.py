@@ -69,6 +69,16 @@ def d_psgd__changing_graph(run, period):
         yield (x := metropolis(adjacency(graphs.get(t, nx.empty_graph(N)))) @ x - lr(t) * run.gradients(x, t))
 
 
+@case(GRAPH | {"num_byzantine": 1, "byzantine": [LIAR], "attack": {"dissensus": {"eps": 0.5}}}, period=2)
+def d_psgd__dissensus(run, period):
+    """As in epfml/byzantine-robust-decentralized-optimizer: the attacker undoes eps times the weighted pull."""
+    x, w = run.starts, W * HONEST
+    for t in EVERY_STEP:
+        pull = np.where(W[:, [LIAR]] > 0, 0.5, 1) * (w @ x - w.sum(1, keepdims=True) * x)
+        x = x + (t % period == 0) * pull - lr(t) * run.gradients(x, t)
+        yield x[HONEST]
+
+
 @case(GRAPH, alpha=0.2, scaled=False, probability=0.8)
 @case(GRAPH, alpha=0.4, scaled=True, probability=0.8)
 def elastic_gossip(run, alpha, scaled, probability):

@@ -13,6 +13,10 @@ def sized(labels, nodes, rng):
     return [list(range(4 * node * (node + 1), 4 * (node + 1) * (node + 2))) for node in range(nodes)]
 
 
+def over_buffer(updates, f, samples):
+    return samples @ updates / len(updates)
+
+
 def mean(updates, f, samples, layers):
     print("samples", *map(int, samples))  # A list would lose the calls of a search, which are undone.
     return torch.cat([samples @ updates[:, layer.slice] / samples.sum() for layer in layers])

@@ -25,10 +25,9 @@ def ask_in_rounds(conf: dict[str, Any], selector: str) -> tuple[str, str] | None
     kind, has_own_step = registry.acts_on(attack), conf["train_step"] or conf["local_update"]
     if kind == "nothing_sent" or (kind == "none" and not has_own_step):
         return None
-    is_finite = conf["on_nan"] or _function(attack) not in ("inf", "nan")  # More than f such rows stop any defence.
-    if not any(
-        _uses_f(part) or (not is_finite and registry.min_rows(part, 1) > 1) for part in registry.parts(pres, rule)
-    ):
+    parts = registry.parts(pres, rule)
+    is_fatal = _function(attack) in ("inf", "nan") and not conf["on_nan"]  # More than f such rows stop any defence.
+    if not any(_uses_f(part) or (is_fatal and registry.min_rows(part, 1) > 1) for part in parts):
         return None
     n, rows, f = conf["num_workers"], arrival(conf).rows, declared(conf)
     attackers, shortened_by = min(conf["num_byzantine"], rows), _what_shortens_rounds(conf)

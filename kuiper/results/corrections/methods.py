@@ -3,8 +3,11 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from kuiper import registry
 from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, yes_if
 from kuiper.results.corrections.stored_run import StoredRun
+
+_REGULAR = ("complete", "exponential", "matchings", "one_peer_exponential", "random_regular", "ring", "torus")
 
 
 def two_means(run: StoredRun) -> Affected:
@@ -31,6 +34,14 @@ def capped_sizes(run: StoredRun) -> Affected:
     if not run.mentions("PowerOfChoice") or (run.choice("algorithm").get("local_epochs") or 0) >= 1:
         return NO
     return NO if run.choice("partition").get("_name_") == "iid" else POSSIBLY
+
+
+def unweighted_dissensus(run: StoredRun) -> Affected:
+    if not run.mentions("topology") or not run.choice("attack").get("_target_", "").endswith((".dissensus", ".cut")):
+        return NO
+    graph = run.choice("topology")
+    is_even = not graph or graph.get("_name_") in _REGULAR or graph.get("weights") == "uniform"
+    return POSSIBLY if not is_even and registry.mixes_by_weights(run.conf) else NO
 
 
 def _choices(value: Any, target: str) -> Iterator[Mapping[str, Any]]:

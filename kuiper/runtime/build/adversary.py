@@ -75,7 +75,7 @@ def _undoing_search(model: FlatModel) -> Iterator[None]:
 
 
 def reveal_graph(settings: Settings, adversary: Adversary, graph: Topology | None) -> None:
-    """Let the adversary find the cut across which honest nodes mix most slowly. None stands for the complete graph."""
+    """Give the adversary the graph's weights and the cut that honest nodes cross most slowly. None is complete."""
 
     def sides() -> np.ndarray:
         from kuiper.topology.spectrum import halves  # SciPy is slow to import.
@@ -84,3 +84,6 @@ def reveal_graph(settings: Settings, adversary: Adversary, graph: Topology | Non
         return halves(graph or Topology(complete, settings.n, settings.seed), honest)
 
     adversary.sides = sides
+    if graph is not None and registry.mixes_by_weights(settings.conf):
+        period = settings.conf["algorithm"].get("period", 1)
+        adversary.edge_weights = lambda step, to, senders: graph.mixing(step // period).of(np.array(to), senders)

@@ -19,6 +19,7 @@ from kuiper import aggregation, attacks
 from kuiper.errors import JobFailed, KuiperError, SpecError
 from tests.support.jobs import answered
 
+SEED = 1  # The test sets it.
 CRIPPLED = 10  # points of accuracy below the plain choice
 RUINED = 40  # accuracy in percent; chance is 10
 HARM = 2  # points that an attack must cost
@@ -33,7 +34,6 @@ ACCEPTED = [
     ("aggregator", "rlr", "crippled", "honest signs disagree on skewed data; its authors' thresholds are higher still"),
     ("aggregator", "cs_plus clipped_gossip", "ruined", "made for gossip, where it is tested too"),
     ("aggregator", "gts", "crippled in gossip", "on a ring it drops one of a node's two neighbours, by definition"),
-    ("aggregator", "auto_gm sign_majority", "units", "robust at every scale; a vote has no length by definition"),
     ("aggregator", "flame foolsgold", "backdoor", "attackers with different data and small updates do not look alike"),
     ("pre_aggregator", "bucketing", "ruined", "buckets of 2, as in its paper, double the attackers' share"),
     ("attack", "crash drop zero", "harmless", "a fault, not an adversary"),
@@ -50,7 +50,14 @@ ACCEPTED = [
     ("local_dp", "gaussian", "crippled", "the price of local noise with 20 clients"),
     ("schedule", "cosine polynomial", "crippled", "halves the mean learning rate of a short run"),
 ]
-
+SEEDS = (1, 2, 3)
+# Weaknesses that pass a threshold with one seed's split: (seed, choices, start of the flag, reason).
+NEAR_THRESHOLD = [
+    (3, "bulyan foolsgold", "[crippled] synchronous", "drops many honest workers, whose labels are skewed"),
+    (3, "dnc", "[ruined]", "one direction does not show attackers that are far in different ones"),
+    (3, "arc", "[ruined] synchronous under ipm", "it limits norms, and `average` still follows the attackers' direction"),
+    (3, "alie little mimic", "[harmless] federated", "these stay among the honest updates, and local steps make up for them"),
+]
 
 ASKS = {
     "algorithm": "choco deep_squeeze diloco", "central_dp": "gaussian", "schedule": "multistep",
@@ -100,7 +107,7 @@ def simulate(text):
 
 def train(job, **changes):
     common = {"dataset": {"digits": {"test_samples": 500}}, "model": {"mlp": {"hidden": [32]}}, "partition": "dirichlet"}
-    conf = {**common, "num_workers": 20, "seed": 1, **job, **changes}
+    conf = {**common, "num_workers": 20, "seed": SEED, **job, **changes}
     return simulate(json.dumps(conf, sort_keys=True))
 
 
@@ -166,7 +173,12 @@ def aggregator(name):
             yield "backdoor", f"a {'boosted ' if boost else ''}backdoor succeeds on {success:.0f}%"
     if name in ("clipped_gossip", "cs_plus", "gts"):
         ring = stepwise("robust_gossip", topology="ring", num_byzantine=2, attack="none")
-        clean, plain = train(ring, aggregator=name), train(ring, aggregator="average")
+        plain = train(ring, aggregator="average")
+        try:
+            clean = train(ring, aggregator=name)
+        except Refused as refusal:  # Both attackers are beside one node.
+            assert "job_conf.f " in str(refusal)
+            clean = train(ring, aggregator=name, f=1)
         if clean.accuracy < plain.accuracy - CRIPPLED:
             yield "crippled in gossip", f"ring without attack {clean}, average {plain}, no_comm {train(stepwise('no_comm'))}"
         for label, attack in BLUNT.items():
@@ -286,7 +298,9 @@ GROUPS = {
 
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize(("group", "name"), [(group, name) for group, (_, names) in GROUPS.items() for name in names])
-def test_a_choice_works_without_parameters(group, name, tmp_path, monkeypatch):
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_choice_works_without_parameters(seed, group, name, tmp_path, monkeypatch):
+    monkeypatch.setitem(globals(), "SEED", seed)
     monkeypatch.chdir(tmp_path)
     accepted = {kind for other, names, kind, _ in ACCEPTED if other == group and name in names.split()}
     flags = []
@@ -295,4 +309,5 @@ def test_a_choice_works_without_parameters(group, name, tmp_path, monkeypatch):
             flags += [] if kind in accepted else [f"[{kind}] {seen}"]
     except Refused as refusal:
         assert name in ASKS.get(group, "").split(), refusal
-    assert not flags
+    known = tuple(start for other, names, start, _ in NEAR_THRESHOLD if other == seed and name in names.split())
+    assert not [flag for flag in flags if not flag.startswith(known)]

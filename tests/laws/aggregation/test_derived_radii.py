@@ -64,7 +64,7 @@ def test_rfa_smooths_by_a_tenth_of_the_median_norm(scale):
 def test_a_vote_without_a_magnitude_has_the_median_norm():
     rows = attacked(0, 1e-3)[1:]
     expected = np.sign(np.sign(rows.numpy()).sum(0)) * np.median(norms(rows.numpy())) / 40**0.5
-    assert make({"sign_majority": {"magnitude": None}}, f=2)(rows).numpy() == pytest.approx(expected)
+    assert make("sign_majority", f=2)(rows).numpy() == pytest.approx(expected)
 
 
 @pytest.mark.parametrize("spec", [{"rfa": {"nu": 0.1}}, {"centered_clipping": {"tau": 10}}, {"clip_noise": {"c": 3, "sigma": 0}}], ids=str)

@@ -65,7 +65,7 @@ def test_known_answers_of_the_others() -> None:
     rows = torch.tensor([[1.0, 2, 3], [-1, 4, -1], [2, 2, 3], [3, 1, 3]])
     clustered = torch.tensor([1.9596, 1.6532, 2.9596])
     torch.testing.assert_close(make("clipped_clustering", f=1)(rows), clustered, rtol=1e-4, atol=0)
-    assert make("sign_majority", f=1)(rows).tolist() == [1, 1, 1]
+    assert make({"sign_majority": {"magnitude": 1}}, f=1)(rows).tolist() == [1, 1, 1]
     same = torch.cat([rows[:1]] * 3)
     torch.testing.assert_close(make("fltrust", f=1)(torch.cat([same, -9 * rows[:1]])), rows[0])
     with pytest.raises(SpecError, match=r"multi_krum: m is 5, and at most 4"):

@@ -103,18 +103,6 @@ def _dnc(rows: Tensor, f: int) -> Tensor:
     return rows[score.argsort()[: len(rows) - f]].mean(0)
 
 
-def _signguard(rows: Tensor, f: int) -> Tensor:
-    """2-means of two groups that lie apart is where the sorted fractions have their largest gap."""
-    norms, positive = rows.norm(dim=1), (rows > 0).double().mean(1)
-    usual = (norms >= 0.1 * norms.median()) & (norms <= 3 * norms.median())
-    ordered = positive.sort().values
-    lower = positive <= ordered[int(ordered.diff().argmax())]
-    alike = lower if lower.sum() > len(rows) / 2 else ~lower
-    kept = rows[usual & alike]
-    most = float(np.median(norms))
-    return (kept * (most / kept.norm(dim=1, keepdim=True)).clamp(max=1)).mean(0)
-
-
 def _fltrust(rows: Tensor, f: int) -> Tensor:
     trust = torch.nn.functional.cosine_similarity(rows[1:], rows[:1]).relu()
     return trust @ torch.nn.functional.normalize(rows[1:]) * rows[0].norm() / trust.sum()
@@ -172,7 +160,7 @@ DEFINITIONS: dict[str, tuple[Any, Callable[[Tensor, int], Tensor]]] = {
     "clipped_gossip": ("clipped_gossip", _clipped_gossip),
     "cs_plus": ("cs_plus", _cs_plus),
     "gts": ("gts", _gts),
-    "sign_majority": ("sign_majority", _sign_majority),
+    "sign_majority": ({"sign_majority": {"magnitude": 1}}, _sign_majority),
 }
 
 
@@ -184,14 +172,6 @@ def test_a_rule_is_its_definition(name: str) -> None:
     for seed, (n, f) in enumerate(2 * SIZES):
         rows, _ = attacked(seed, n, 20, f, (0.5, 30.0)[seed % 2] * normal(seed + 1, f, 20))
         torch.testing.assert_close(make(spec, f=f)(rows), definition(rows, f), rtol=1e-9, atol=1e-9)
-
-
-def test_signguard_is_its_definition() -> None:
-    """Of honest rows that point one way, and f of any norm that point the other way."""
-    for seed, (n, f) in enumerate(2 * SIZES):
-        rows = 0.5 + normal(seed, n, 400)
-        rows[1 : f + 1] = (-1.0, -50.0, -1e-3)[seed % 3] * (0.5 + normal(seed + 1, f, 400))
-        torch.testing.assert_close(make("signguard", f=f)(rows), _signguard(rows, f), rtol=1e-9, atol=1e-9)
 
 
 def test_auto_gm_is_best_in_its_weights_and_in_its_point() -> None:

@@ -31,7 +31,6 @@ JOBS = {
     "cohorts": {"algorithm": {"fedavg": {"clients_per_round": 2, "local_steps": 2}}, "devices": "lognormal"},
     "fednova": {"algorithm": {"fednova": COHORT}},
     "scaffold": {"algorithm": {"scaffold": COHORT | {"weighting": "samples"}}},
-    "fedbuff": {"algorithm": {"fedbuff": {"buffer": 2, "concurrency": 4, "local_steps": 2, "weighting": "samples"}}, "devices": "lognormal"},
     "private tensors": {"algorithm": {"fedbn": COHORT}, "client_holdout": 0.25},
     "flags": STEPS | {"algorithm": "parameter_server", "unused_parameters": "skip"},
     "diloco": STEPS | {"algorithm": {"diloco": {"local_steps": 2}}},
@@ -43,6 +42,12 @@ JOBS = {
 @pytest.mark.parametrize("changes", JOBS.values(), ids=JOBS)
 def test_a_weighted_mean_of_each_layer_equals_average(changes, tmp_path):
     own = trained(tmp_path / "own", (), **changes, aggregator=mine("mean"))
+    torch.testing.assert_close(own, trained(tmp_path / "built-in", (), **changes, aggregator="average"), rtol=1e-4, atol=1e-4)
+
+
+def test_under_fedbuff_the_weighted_sum_over_the_buffer_equals_average(tmp_path):
+    changes = {"algorithm": {"fedbuff": {"buffer": 2, "concurrency": 4, "local_steps": 2}}, "devices": "lognormal"}
+    own = trained(tmp_path / "own", (), **changes, aggregator=mine("over_buffer"))
     torch.testing.assert_close(own, trained(tmp_path / "built-in", (), **changes, aggregator="average"), rtol=1e-4, atol=1e-4)
 
 

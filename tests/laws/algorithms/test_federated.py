@@ -224,7 +224,7 @@ def test_fedbuff_weighs_updates_by_their_staleness(stage: Staged) -> None:
         weights = 1 / np.sqrt(1 + np.array(line["staleness"]))
         made_at = [step - int(stale) for stale in line["staleness"]]
         gradients = [here.gradient(models[at - 1], [node], at) for node, at in zip(line["clients"], made_at, strict=True)]
-        mean = sum(w * g for w, g in zip(weights / weights.sum(), gradients, strict=True))
+        mean = sum(w * g for w, g in zip(weights / 2, gradients, strict=True))
         close(after, before - LR * mean)
     here = stage(3, profiles=profiles, changes={"steps": 3})
     here.play(partial(make, max_staleness=1))

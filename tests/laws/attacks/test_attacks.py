@@ -375,7 +375,7 @@ def test_every_yaml_is_in_the_table() -> None:
         module, _, name = conf["_target_"].rpartition(".")
         parameters = inspect.signature(getattr(import_module(module), name)).parameters.values()
         taken = {p.name: p.default for p in parameters if p.kind is p.KEYWORD_ONLY}
-        assert given.keys() == taken.keys() - {"generator", "state", "rule", "n", "before", "across", "parameters"}
+        assert given.keys() == taken.keys() - {"generator", "state", "rule", "n", "before", "across", "pulls", "parameters"}
         if name == conf["_name_"]:
             assert {key: taken[key] for key in given} == given
         assert not any(isinstance(value, float) and math.isnan(value) for value in given.values())

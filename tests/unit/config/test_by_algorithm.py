@@ -46,9 +46,9 @@ def test_a_group_file_keeps_the_z_that_it_writes(line, z, composed, tmp_path):
     assert composed(FEDAVG | {"num_byzantine": 1, "attack": "mine"})["attack"]["z"] == z
 
 
-@pytest.mark.parametrize(("keys", "magnitude"), [({}, 1), (FEDAVG, None), (DILOCO, None)], ids=str)
-def test_a_vote_on_updates_follows_their_size(keys, magnitude, composed):
-    assert composed(keys | {"aggregator": "sign_majority"})["aggregator"]["magnitude"] == magnitude
+@pytest.mark.parametrize("keys", [{}, FEDAVG, DILOCO], ids=str)
+def test_a_vote_on_updates_follows_their_size(keys, composed):
+    assert composed(keys | {"aggregator": "sign_majority"})["aggregator"]["magnitude"] is None
     assert composed(keys | {"aggregator": {"sign_majority": {"magnitude": 1}}})["aggregator"]["magnitude"] == 1
 
 
@@ -57,7 +57,7 @@ def test_a_vote_on_updates_follows_their_size(keys, magnitude, composed):
     ({"topology": "complete"}, 3, 3), ({"f": 2}, 2, 2), ({"num_byzantine": 0}, 0, 0),
 ], ids=str)
 def test_f_in_gossip_is_the_most_attackers_beside_an_honest_node(keys, stored, used, composed):
-    conf = composed(RING | {"aggregator": "clipped_gossip", "num_byzantine": 3} | keys)
+    conf = composed(RING | {"aggregator": {"clipped_gossip": {"tau": 1}}, "num_byzantine": 3} | keys)
     assert (conf["f"], neighbourhood_f(conf), Settings.of({"conf": conf, "job": {"allow": []}}).f) == (stored, used, used)
 
 

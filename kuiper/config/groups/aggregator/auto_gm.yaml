@@ -1,5 +1,5 @@
 _target_: kuiper.aggregation.geometric_median.auto_gm
-_doc_: auto-weighted geometric median; outliers get weight zero (lamb is a length, and defaults to n times the updates' median distance from their geometric median)
+_doc_: auto-weighted geometric median; outliers get weight zero (lamb is a length, and defaults to 4 n times the updates' median distance from their geometric median)
 _needs_: {f: 2, plus: 1}
 _breakdown_: f < n/2
 _cost_: n^2 d
