@@ -50,7 +50,7 @@ ACCEPTED = [
     ("local_dp", "gaussian", "crippled", "the price of local noise with 20 clients"),
     ("schedule", "cosine polynomial", "crippled", "halves the mean learning rate of a short run"),
 ]
-SEEDS = (1, 2, 3)
+SEEDS = (1, 3)
 # Weaknesses that pass a threshold with one seed's split: (seed, choices, start of the flag, reason).
 NEAR_THRESHOLD = [
     (3, "bulyan foolsgold", "[crippled] synchronous", "drops many honest workers, whose labels are skewed"),

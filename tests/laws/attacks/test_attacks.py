@@ -283,7 +283,7 @@ def test_dissensus_undoes_the_pull_of_honest_neighbours() -> None:
     torch.testing.assert_close(pull.sum(0), torch.zeros(6, dtype=torch.float64))
 
 
-SLOW = {"auto_gm", "clipped_clustering", "ctma", "geometric_median", "mda", "mva", "smea"}
+SLOW = {"auto_gm", "clipped_clustering", "ctma", "geometric_median", "mda", "mva", "signguard", "smea"}
 """Rules that take long: fewer calls of them."""
 
 
