@@ -51,7 +51,8 @@ def check_model_rule(
         f"its result differs from that model by {100 * distance:,.0f}% of the model's norm"
     )
     key = "algorithm.model_rule" if rule.conf is not _conf_of(job.rule) else "aggregator"
-    if refuses and distance >= _NO_MODEL:
+    is_vote = rule.conf["_target_"] == "kuiper.aggregation.clusters.sign_majority"  # It may have the model's norm.
+    if refuses and (is_vote or distance >= _NO_MODEL):
         raise SpecError(message, remedy, key=key)
     log.warning("%s %s; unless that is intended, %s", key, message, remedy)
 

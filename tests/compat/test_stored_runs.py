@@ -9,6 +9,7 @@ import pytest
 import torch
 
 import kuiper
+from kuiper.algorithms.federated import FedBuff
 from kuiper.cluster.prepare import run_files
 from kuiper.compat.configs import upgraded_config
 from kuiper.data.datasets.synthetic import synthetic
@@ -63,6 +64,7 @@ def test_a_saved_model_has_the_loss_that_its_run_recorded(version: str, home: Pa
 @each_release
 def test_the_current_code_continues_a_released_checkpoint(version: str, home: Path, monkeypatch: Any) -> None:
     monkeypatch.syspath_prepend(home / "specs")
+    monkeypatch.delattr(FedBuff, "_change")  # The released scores are from before stale updates shortened its step.
     later = [name for name in SINCE if name in expected(version)["evaluations"]]
     for name in SIMULATED + [name for name in later if not name.startswith((*FINISHED, "moved", "recover"))]:
         [run_dir] = (home / "logs" / name).iterdir()

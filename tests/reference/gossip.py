@@ -5,7 +5,7 @@ import numpy as np
 
 from kuiper import random
 from kuiper.compression import RandomK
-from tests.reference.cases import ATTACKED, EVERY_STEP, HONEST, TOP_K, case, flipped, top_k, trimmed
+from tests.reference.cases import ATTACKED, EVERY_STEP, HONEST, LIAR, TOP_K, case, flipped, top_k, trimmed
 from tests.reference.matrices import (
     DIRECTED,
     IRREGULAR,

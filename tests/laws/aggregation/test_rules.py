@@ -217,7 +217,9 @@ def test_every_yaml_is_in_the_table() -> None:
             taken = {p.name: p.default for p in parameters if p.kind is p.KEYWORD_ONLY}
             given = registry.target_parameters(conf)
             assert given.keys() == taken.keys() - {"state", "generator", "min_rows", "weights", *conf.get("_context_", ())}
-            if name == conf["_name_"] and "base" not in given:
+            if name == "sign_majority":  # Stored runs from before it had a magnitude need the function's 1.
+                assert (taken, given) == ({"magnitude": 1}, {"magnitude": None})
+            elif name == conf["_name_"] and "base" not in given:
                 assert {key: taken[key] for key in given} == given
             assert name not in aggregation.__all__ or getattr(aggregation, name) is function
             assert conf["_source_"] and conf["_breakdown_"] and conf["_cost_"] and conf["_doc_"]

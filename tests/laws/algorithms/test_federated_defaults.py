@@ -82,7 +82,7 @@ def test_the_default_selector_is_no_difference_between_runs(tmp_path):
 @pytest.mark.quick
 def test_no_default_round_exceeds_f_and_the_set_up_table_counts_those_that_do(tmp_path):
     conf = BASE | ATTACKED | {"byzantine": [0, 1, 2, 3], "aggregator": "trimmed_mean", "partition": "iid", "rounds": 30, "eval_interval": 30}
-    runs = [simulate(tmp_path / "default", conf), simulate(tmp_path / "random", conf | {"selector": "random"})]
+    runs = [simulate(tmp_path / "default", conf), simulate(tmp_path / "random", conf | {"selector": "random", "f": 4})]
     stratified, uniform = ([sum(client < 4 for client in step["clients"]) for step in events(run, "step")] for run in runs)
     over = sum(count > 3 for count in uniform)  # 4 of 15 are 2.67 of 10.
     assert set(stratified) == {2, 3} and over

@@ -19,11 +19,11 @@ BASE = {"dataset": {"synthetic": {"samples": 400, "test_samples": 20, "features"
 ROUNDS = BASE | {"algorithm": {"fedavg": {"local_steps": 1}}, "aggregator": "trimmed_mean", "rounds": 40, "eval_interval": 40}
 GOSSIP = BASE | {"algorithm": "robust_gossip", "aggregator": "gts", "topology": "ring", "steps": 2, "num_byzantine": 2}
 EVERYONE = {"algorithm": {"fedavg": {"local_steps": 1, "clients_per_round": 20}}}
-BACKDOOR = {"dataset": "digits", "aggregator": "trimmed_mean"}
+BACKDOOR = {"dataset": "digits"}
 
 
 def question(conf, is_stored=False):
-    spec = load({"job_name": "job", "allow": [__package__], "job_conf": conf}, simulate=True)
+    spec = load({"job_name": "job", "allow": [__name__], "job_conf": conf}, simulate=True)
     found = problems(replace(spec, is_of_stored_run=is_stored), True)
     assert {each.key for each in found} <= {"job_conf.f"}, found
     return f"{found[0].message}; {found[0].remedy}" if found else ""
@@ -67,7 +67,7 @@ ROUTES = {
 @pytest.mark.parametrize("route", ROUTES, ids=lambda route: route.replace(" ", "-"))
 def test_check_asks_exactly_if_a_round_has_more_attackers_than_f(route, tmp_path):
     conf = ROUNDS | {"byzantine": [0, 1, 2, 3][: (ROUNDS | ROUTES[route])["num_byzantine"]]} | ROUTES[route]
-    run = simulate(tmp_path, conf | {"aggregator": "average"}, allow=[__package__])
+    run = simulate(tmp_path, conf | {"aggregator": "average"}, allow=[__name__])
     f = 5 if route == "forced" else conf["num_byzantine"]
     exceeds = any(np.isin(step["clients"], conf["byzantine"]).sum() > np.ceil(f * len(step["clients"]) / 20) for step in events(run, "step"))
     assert bool(question(conf)) == exceeds
@@ -88,10 +88,11 @@ PARTS = [*({"aggregator": answered(name)} for name in aggregation.names() if not
 @pytest.mark.quick(rows=2)
 @pytest.mark.parametrize("part", PARTS, ids=str)
 def test_check_asks_exactly_if_the_result_depends_on_f(part):
-    rows = torch.randn(15, 30, generator=torch.Generator().manual_seed(0), dtype=torch.float64)
-    low, high = (aggregation.make(part["aggregator"], f=f, pre=part.get("pre_aggregator", ()))(rows) for f in (1, 3))
+    rows = torch.randn(15, 4, generator=torch.Generator().manual_seed(0), dtype=torch.float64)
+    low, high = (aggregation.make(part["aggregator"], f=f, pre=part.get("pre_aggregator", ())) for f in (1, 3))
+    sets = [rows * scales for scales in torch.rand(8, 15, 1, generator=torch.Generator().manual_seed(1))]
     conf = ROUNDS | part | {"algorithm": {"fedavg": {"clients_per_round": 15}}, "selector": "random"}
-    assert bool(question(conf)) == (not torch.allclose(low, high, atol=1e-4))
+    assert bool(question(conf)) == any(not torch.allclose(low(each), high(each), atol=1e-4) for each in sets)
 
 
 @pytest.mark.parametrize(("changes", "asks"), [
@@ -112,7 +113,7 @@ GRAPHS = {
     "pull 2": {"topology": {"random_pull": {"degree": 2}}}, "pull 3": {"topology": {"random_pull": {"degree": 3}}},
     "pull 4": {"topology": {"random_pull": {"degree": 4}}}, "chain": {"topology": "chain", "byzantine": [5, 10]},
     "star": {"topology": "star", "byzantine": [0, 1]}, "dumbbell": {"topology": "dumbbell", "byzantine": [0, 1]},
-    "irregular": {"topology": {"erdos_renyi": {"p": 0.3}}, "byzantine": [0, 1]},
+    "irregular": {"topology": {"erdos_renyi": {"probability": 0.3}}, "byzantine": [0, 1]},
 }
 AROUND_OWN = ["clipped_gossip", {"clipped_gossip": {"tau": 1.0}}, "cs_plus", "gts"]
 
@@ -147,6 +148,6 @@ def test_the_question_in_gossip_gives_an_f_with_which_all_nodes_mix():
 @pytest.mark.parametrize("aggregator", ["gts", "trimmed_mean"])
 def test_the_build_asks_about_an_own_graph(aggregator, tmp_path):
     conf = GOSSIP | {"topology": mine("own_ring"), "aggregator": aggregator}
-    simulate(tmp_path / "apart", conf | {"byzantine": [0, 10]}, allow=[__package__])
+    simulate(tmp_path / "apart", conf | {"byzantine": [0, 10]}, allow=[__name__])
     with pytest.raises(SpecError, match="17 of 18"):
-        simulate(tmp_path / "close", conf | {"byzantine": [0, 2]}, allow=[__package__])
+        simulate(tmp_path / "close", conf | {"byzantine": [0, 2]}, allow=[__name__])
