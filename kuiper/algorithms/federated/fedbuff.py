@@ -127,9 +127,10 @@ class FedBuff(FedAvg):
     def _change(self, server: Server) -> torch.Tensor:
         if not self.job.averages:
             return super()._change(server)
+        assert server.weights is not None
         undiscounted = server.weights * np.sqrt(1 + self.staleness(server.step, server.usable))
         change = super()._change(server).clone()
-        change[: self.job.learner.parameters] *= float(np.sum(server.weights) / undiscounted.sum())
+        change[: self.job.learner.parameters] *= float(server.weights.sum() / undiscounted.sum())
         return change
 
     def staleness(self, step: int, updates: Gathered) -> np.ndarray:
