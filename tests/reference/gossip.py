@@ -5,7 +5,7 @@ import numpy as np
 
 from kuiper import random
 from kuiper.compression import RandomK
-from tests.reference.cases import ATTACKED, EVERY_STEP, HONEST, TOP_K, case, flipped, top_k, trimmed
+from tests.reference.cases import ATTACKED, EVERY_STEP, HONEST, LIAR, TOP_K, case, flipped, top_k, trimmed
 from tests.reference.matrices import (
     DIRECTED,
     IRREGULAR,
@@ -67,6 +67,16 @@ def d_psgd__changing_graph(run, period):
     x, graphs = run.starts, {2: nx.cycle_graph(N), 4: nx.star_graph(N - 1), 6: nx.cycle_graph(N)}
     for t in EVERY_STEP:
         yield (x := metropolis(adjacency(graphs.get(t, nx.empty_graph(N)))) @ x - lr(t) * run.gradients(x, t))
+
+
+@case(GRAPH | {"num_byzantine": 1, "byzantine": [LIAR], "attack": {"dissensus": {"eps": 0.5}}}, period=2)
+def d_psgd__dissensus(run, period):
+    """As in epfml/byzantine-robust-decentralized-optimizer: the attacker undoes eps times the weighted pull."""
+    x, w = run.starts, W * HONEST
+    for t in EVERY_STEP:
+        pull = np.where(W[:, [LIAR]] > 0, 0.5, 1) * (w @ x - w.sum(1, keepdims=True) * x)
+        x = x + (t % period == 0) * pull - lr(t) * run.gradients(x, t)
+        yield x[HONEST]
 
 
 @case(GRAPH, alpha=0.2, scaled=False, probability=0.8)
