@@ -23,4 +23,3 @@ def package_digest(files: Mapping[str, str]) -> str:
 def is_release(files: Mapping[str, str]) -> bool:
     """Return True if a snapshot with these files holds an unedited release."""
     return package_digest(files) in RELEASES.values()
-RELEASES[2] = '200301f1c7bcf39d092b'
