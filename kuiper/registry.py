@@ -54,6 +54,11 @@ def table(group: str) -> dict[str, dict[str, Any]]:
     return {name: {"_name_": name} | (parse(file.read_bytes()) or {}) for name, file in files(group).items()}
 
 
+def plain_averaging() -> str:
+    """Return the name of the federated algorithm that only averages."""
+    return next(name for name, conf in table("algorithm").items() if conf.get("_under_recipes_"))
+
+
 def default(choices: Mapping[str, Conf]) -> str | None:
     """Return the choice of a group that a spec without one takes; None where a spec must name one."""
     return next((name for name, conf in choices.items() if conf.get("_default_")), None)

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from kuiper import registry
 from kuiper.cluster.prepare.trial_build import build_once
 from kuiper.config.script.split import ATTACKER_KEYS, DATA_KEYS, values_of
 from kuiper.results.conditions import SPLIT
@@ -51,9 +52,8 @@ def _training(script: Spec) -> tuple[Spec, dict[str, Any]]:
 
     attackers = values_of(script.job_conf, ATTACKER_KEYS)  # These would need an attack to compose.
     data = values_of(script.job_conf, (*DATA_KEYS, "model", "seed"))
-    job_conf = {"algorithm": "fedavg", "rounds": 1, "model": "mlp"} | {
-        key: data[key] for key in data if key not in attackers
-    }
+    job_conf = {"algorithm": registry.plain_averaging(), "rounds": 1, "model": "mlp"}
+    job_conf |= {key: data[key] for key in data if key not in attackers}
     spec = replace(script, job_conf=job_conf, varied=None)
     config = compose(spec, simulate=True)
     return spec, config | {"conf": config["conf"] | attackers}

@@ -84,8 +84,7 @@ def _refuse_written(draft: Draft, recipe: str, function: str) -> None:
 
 def _choose_algorithm(draft: Draft, recipe: str, name: str, fixed: dict[str, Any]) -> None:
     """Choose the recipe's algorithm, with the parameters that the spec has written for it or for plain averaging."""
-    table = registry.table("algorithm")
-    plain = next(each for each in table if table[each].get("_under_recipes_"))
+    table, plain = registry.table("algorithm"), registry.plain_averaging()
     for key, value in _take(draft, "algorithm").items():
         draft.choose(key, value, partial(draft.spec.location, "job_conf", key))
     choice = draft.chosen.setdefault("algorithm", Choice(plain, draft.spec.location("job_conf", "recipe")))
