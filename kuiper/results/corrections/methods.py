@@ -3,7 +3,6 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from kuiper import registry
 from kuiper.results.corrections.detectors import NO, POSSIBLY, YES, Affected, yes_if
 from kuiper.results.corrections.stored_run import StoredRun
 
@@ -41,7 +40,11 @@ def unweighted_dissensus(run: StoredRun) -> Affected:
         return NO
     graph = run.choice("topology")
     is_even = not graph or graph.get("_name_") in _REGULAR or graph.get("weights") == "uniform"
-    return POSSIBLY if not is_even and registry.mixes_by_weights(run.conf) else NO
+    if aggregator := run.choice("aggregator").get("_target_"):
+        mixes_by_weights = aggregator.startswith("kuiper.aggregation.neighbours.")
+    else:
+        mixes_by_weights = not {"mean", "mean_on_average"}.isdisjoint(run.choice("algorithm").get("_graph_", ()))
+    return POSSIBLY if mixes_by_weights and not is_even else NO
 
 
 def _choices(value: Any, target: str) -> Iterator[Mapping[str, Any]]:

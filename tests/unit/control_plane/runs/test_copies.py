@@ -92,4 +92,6 @@ def test_a_malformed_description_is_ignored(path: str, change: dict[str, object]
 def test_a_job_that_an_earlier_release_left_at_the_submit_limit_is_recognized(tmp_path: Path) -> None:
     job = job_on(tmp_path, ["a"])
     ledger.update([job], failure="not submitted: the limit is 2")
+    record = json.loads(job.paths.job.read_text())
+    job.paths.job.write_text(json.dumps({key: value for key, value in record.items() if key != "submit_limit"}))
     assert not is_left_over(job) and ledger.load(job.run_dir).submit_limit == "the limit is 2"
