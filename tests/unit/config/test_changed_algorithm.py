@@ -118,5 +118,5 @@ def test_a_null_attack_is_no_attack(robust: Path) -> None:
 @pytest.mark.parametrize(("options", "is_said"), [([], False), (["algorithm.overcommit=1.3"], True), (["algorithm.overcommit=1.3", "num_workers=10"], False)])
 def test_check_says_when_fedavg_selects_more_than_its_cohort(
         options: list[str], is_said: bool, robust: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert check(robust, ["algorithm=fedavg", "steps=null", "rounds=3", "num_workers=50", *options], simulate=True) == 0
+    assert check(robust, ["algorithm=fedavg", "steps=null", "rounds=3", "num_workers=50", "f=3", *options], simulate=True) == 0
     assert ("13 per round, and the first 10" in capsys.readouterr().out) is is_said
