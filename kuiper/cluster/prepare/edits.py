@@ -35,7 +35,8 @@ class Edits:
     def data(self, run_dir: Path, config: Mapping[str, Any]) -> list[str]:
         """Return the names of the inputs that are here, and differ from those that a run read."""
         recorded = read_json(run_dir / "ps" / RECORD) or {}
-        if not recorded or _artifact_of(run_dir):  # An artifact has a manifest, and may hold only a part of the data.
+        # An artifact has a manifest, and may hold only a part of the data.
+        if not recorded or artifact_manifest.artifact_of(run_dir):
             return []
         ran_here = "first_paths" not in config["job"] and config["processes"][0]["host"] == LOCAL
         changed = []
@@ -51,7 +52,7 @@ class Edits:
 
     def artifact(self, run_dir: Path) -> list[str]:
         """Return the files that differ from the manifest of the artifact that a run came with."""
-        if not (project := _artifact_of(run_dir)):
+        if not (project := artifact_manifest.artifact_of(run_dir)):
             return []
         listed, edited = self._artifact(project)
         name = run_dir.resolve().relative_to(project)
@@ -97,10 +98,6 @@ def _list_files(source: str) -> tuple[File, ...]:
         return tuple(source_files(json.loads(source), DEFAULT_ROOT, time.monotonic() + _SECONDS))
     except Late:
         return ()
-
-
-def _artifact_of(run_dir: Path) -> Path | None:
-    return next((folder for folder in run_dir.resolve().parents if (folder / artifact_manifest.FILE).exists()), None)
 
 
 def _check_artifact(project: Path) -> tuple[set[str], list[str]]:
