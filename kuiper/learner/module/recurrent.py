@@ -6,7 +6,6 @@ from typing import Any
 
 import torch
 from torch import Tensor, nn
-from torch.nn.utils.rnn import PackedSequence
 from torch.utils._pytree import tree_map_only
 
 
@@ -42,7 +41,5 @@ def keep_out_of_autocast(module: nn.Module, on_gpu: bool = True) -> None:
 def _forward_without_autocast(layer: nn.RNNBase, *args: Any, **kwargs: Any) -> Any:
     dtype = next(layer.parameters()).dtype
     args, kwargs = tree_map_only(Tensor, lambda one: one.to(dtype) if one.is_floating_point() else one, (args, kwargs))
-    # PyTorch 2.4 does not look into a PackedSequence, and treats it as a leaf.
-    args, kwargs = tree_map_only(PackedSequence, lambda one: one.to(dtype), (args, kwargs))
     with torch.autocast("cuda", enabled=False), torch.autocast("cpu", enabled=False):
         return type(layer).forward(layer, *args, **kwargs)
