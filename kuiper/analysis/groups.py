@@ -32,7 +32,7 @@ class _Identity:
         self.submitted_as = (job["first"], frozenset(cell.items())) if self.study and job.get("first") else None
         self.extended_to = run.config["job"].get("extended") and _length(run)
         self.inputs = input_versions(run)
-        self.faults = [fault.correction for fault in faults_of(StoredRun(run.folder, run.config, run.caveats))]
+        self.faults = [fault.correction for fault in faults_of(StoredRun(run.folder, run.config))]
 
     @cached_property
     def code(self) -> dict[str, Version]:

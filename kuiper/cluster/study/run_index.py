@@ -81,7 +81,7 @@ class RunIndex:
     def faults(self, run: Job) -> list[Fault]:
         """Return the faults of its release that may have changed a run's results."""
         if run.run_id not in self._faults:
-            self._faults[run.run_id] = faults_of(StoredRun(run.run_dir, caveats=self.status(run).caveats))
+            self._faults[run.run_id] = faults_of(StoredRun(run.run_dir))
         return self._faults[run.run_id]
 
     def is_newest(self, run: Job) -> bool:

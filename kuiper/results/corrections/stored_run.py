@@ -5,7 +5,7 @@
 
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
@@ -20,11 +20,10 @@ class StoredRun:
 
     Args:
         config: its resolved configuration, if the caller has read it.
-        caveats: the labels of the caveats that the run has recorded.
     """
 
-    def __init__(self, folder: Path, config: Mapping[str, Any] | None = None, caveats: Collection[str] = ()) -> None:
-        self.folder, self.caveats, self._given = folder, caveats, config
+    def __init__(self, folder: Path, config: Mapping[str, Any] | None = None) -> None:
+        self.folder, self._given = folder, config
 
     def text(self, name: str) -> str:
         """Return the text of one of its files; "" if it cannot be read."""
