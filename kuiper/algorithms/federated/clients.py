@@ -1,15 +1,10 @@
-"""The client half of the federated skeleton: local training, client state and partial sums.
-
-Where updates are only ever added, a process sends the sum over its clients, and holds few updates at once. The bits are
-those of single updates, wherever the clients are: see `kuiper.aggregation.sums.partial_sum`.
-"""
+"""The client half of the federated skeleton: local training and client state."""
 
 import asyncio
 import copy
 import math
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Mapping
-from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import Any
@@ -17,11 +12,10 @@ from typing import Any
 import numpy as np
 import torch
 
-from kuiper._base.memory.buffers import empty, release
-from kuiper._base.memory.pieces import is_large
 from kuiper._base.roles import SERVER
 from kuiper.algorithms.attachments import attached
 from kuiper.algorithms.client_states import ClientStates
+from kuiper.algorithms.federated import partial_sums
 from kuiper.algorithms.federated.exchanges import Exchanges
 from kuiper.algorithms.federated.scoring import ClientScoring
 from kuiper.algorithms.local_rounds import Updates as Updates
@@ -44,16 +38,6 @@ from kuiper.optim import SGD, Optimizer, SplitOptimizer, State
 from kuiper.optim.local_dp import LocalPrivacy
 
 _PUBLIC = LocalPrivacy()
-
-
-def summable[Method: Callable[..., Any]](method: Method) -> Method:
-    """Declare that `weights` or `mean_update` works with partial sums. An override without it gets every update.
-
-    Such a `weights` computes each weight from that client's columns alone. Such a `mean_update` reads the updates only
-    through `FedAvg.mean_update`, with the weights that it was given.
-    """
-    vars(method)["summable"] = True
-    return method
 
 
 def takes_own_rows[Method: Callable[..., Any]](method: Method) -> Method:
@@ -150,7 +134,7 @@ class Clients(ServerAlgorithm):
     @cached_property
     @abstractmethod
     def sums(self) -> bool:
-        """True if a process sends the sum of its clients' updates."""
+        """True if a process sends the sum of its clients' updates; see `partial_sums`."""
 
     @abstractmethod
     def weights(self, step: int, updates: Gathered) -> np.ndarray:
@@ -194,8 +178,7 @@ class Clients(ServerAlgorithm):
         else:
             whole = self._personal.whole
             whole.rehearse(whole.model.theta.clone(), whole.batches.hosted[:1])
-        if self.job.averages:
-            self.job.learner.weighted_sum(self.job.theta[None], np.ones(1))
+        partial_sums.warm_up(self.job)
 
     def client_state(self, clients: int) -> State:
         """Return what so many clients keep between their rounds, tensors with a row for each."""
@@ -319,45 +302,15 @@ class Clients(ServerAlgorithm):
 
     @cached_property
     def _adding_engine(self) -> UpdateEngine | None:
-        """The engine, if it can add large updates straight from the module to their sum, since nothing reads them."""
-        job = self.job
-        if not (job.learner.model.step.facts.gives_update and job.theta.is_cpu and is_large(job.learner.size)):
-            return None
-        if self._sent_weights.size:  # Adding an update also loads the weights of the next client, which then differ.
-            return None
-        is_read = not type(self).__module__.startswith("kuiper.") or self._state_names or self._personal
-        is_changed = type(self.local_dp) is not LocalPrivacy or job.row_dtype is not torch.float32
-        engine = job.learner.pooled.engine
-        return engine if isinstance(engine, UpdateEngine) and not (is_read or is_changed) else None
+        is_read = bool(not type(self).__module__.startswith("kuiper.") or self._state_names or self._personal)
+        return partial_sums.adding_engine(self.job, self.local_dp, is_read, bool(self._sent_weights.size))
 
     def summed(self, request: Request, states: ClientStates) -> Updates:
-        """Return the weighted sum (1, d) float64 over what the clients of a request send, and their columns (k,)."""
-        learner, step = self.job.learner, request.step
-        total = empty((1, learner.size), request.row, torch.float64)
-        if self._adding_engine:
-            release()  # the previous model, whose memory no row will use
-        total.zero_()
-        parts: list[dict[str, np.ndarray]] = []
-
-        def add(nodes: np.ndarray) -> None:  # a function, so that its rows are freed before the next are made
-            adding: AbstractContextManager[None] | None = None
-            if len(nodes) == 1 and self._adding_engine:  # A pool may train larger blocks in other processes.
-                [weight] = self.weights(step, Gathered(nodes, total[:0], {"samples": learner.samples(nodes)}))
-                continues = len(parts) + 1 < len(blocks)
-                adding = self._adding_engine.changes.adding_to(total[0], weight / self.unit_weight, continues)
-            with adding or nullcontext():
-                rows, columns = self._answer(replace(request, nodes=nodes), states)
-            if adding is None:
-                weights = self.weights(step, Gathered(nodes, rows, columns)) / self.unit_weight
-                learner.weighted_sum(rows.to(self.job.row_dtype), weights, total[0])
-            parts.append(columns)
-
-        # A method of the user's may draw random numbers for a whole block.
-        is_built_in = all(each.__module__.startswith("kuiper.") for each in (self.train, self.learn_from, self.answer))
-        blocks = list(learner.blocks(len(request.nodes), widens=is_built_in))
-        for block in blocks:
-            add(request.nodes[block])
-        return total, {name: np.concatenate([part[name] for part in parts]) for name in parts[0]}
+        """Return the weighted sum of what the clients of a request send."""
+        answer, hooks = partial(self._answer, states=states), (self.train, self.learn_from, self.answer)
+        return partial_sums.summed(
+            self.job, request, answer, hooks, self.weights, self.unit_weight, self._adding_engine
+        )
 
 
 def plain_sgd(optimizer: Optimizer) -> SGD:

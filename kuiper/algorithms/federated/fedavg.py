@@ -20,8 +20,10 @@ from kuiper.aggregation.sums import divided
 from kuiper.algorithms.attachments import opened
 from kuiper.algorithms.base import WEIGHT, Gather
 from kuiper.algorithms.checkpointing import SELECTOR, Stateful
-from kuiper.algorithms.federated.clients import Clients, RootClient, summable
+from kuiper.algorithms.federated import partial_sums
+from kuiper.algorithms.federated.clients import Clients, RootClient
 from kuiper.algorithms.federated.own_cohorts import OwnCohorts
+from kuiper.algorithms.federated.partial_sums import summable
 from kuiper.algorithms.federated.private_rounds import LocalBudget, PrivateRounds
 from kuiper.algorithms.local_work import ASSUMED_PASSES, note_misjudged
 from kuiper.algorithms.parts import JobParts
@@ -120,18 +122,11 @@ class FedAvg(Clients):
 
     @cached_property
     def sums(self) -> bool:
-        """True if updates are only added, and those that are computed all count: a process may send their sum.
-
-        A rule, a Byzantine client, a compressor, `on_nan`, `central_dp`, a `server_update` and some variants need each
-        update by itself. So does the wall clock with more clients than count, or a deadline: each update counts or not,
-        whatever process sends it. With `server_select`, only the server knows how often an update counts.
-        """
-        job = self.job
-        linear = job.averages and all(getattr(each, "summable", False) for each in (self.weights, self.mean_update))
-        all_count = job.counts_known or (self.asked == self.wanted and job.deadline is None)
-        unchanged = job.on_nan is None and job.compressor is None and job.central_dp is None
-        each_is_read = len(job.byzantine) or self._rebases or (job.own_server and job.own_server.code.update_function)
-        return linear and all_count and unchanged and not each_is_read and self._cohorts is None
+        # With `server_select`, only the server knows how often an update counts.
+        is_plain = self._cohorts is None and not self._rebases
+        return is_plain and partial_sums.only_adds(
+            self.job, (self.weights, self.mean_update), self.asked != self.wanted
+        )
 
     @property
     def _rebases(self) -> bool:
@@ -179,8 +174,7 @@ class FedAvg(Clients):
 
     def load_kernels(self, nodes: np.ndarray) -> None:
         super().load_kernels(nodes)
-        if self.job.rule is None or (self.job.averages and not self.sums):
-            self.job.learner.weighted_sum(self.job.theta[None], np.ones(1))
+        partial_sums.load_kernel(self.job, self.sums)
 
     def _check_own_code(self) -> None:
         super()._check_own_code()

@@ -7,8 +7,9 @@ from typing import Any
 import numpy as np
 import torch
 
-from kuiper.algorithms.federated.clients import Updates, plain_sgd, summable
+from kuiper.algorithms.federated.clients import Updates, plain_sgd
 from kuiper.algorithms.federated.control_variates import ControlVariates
+from kuiper.algorithms.federated.partial_sums import summable
 from kuiper.algorithms.parts import JobParts
 from kuiper.link import Gathered
 from kuiper.optim import State
