@@ -9,7 +9,8 @@ from tests.reference import diloco, federated, gossip, personal, synchronous  # 
 from tests.reference.cases import CASES
 from tests.reference.simulation import STEPS, Simulation
 
-NAMES = [reference.__name__ for reference, _, _ in CASES]
+ROWS = sorted(CASES, key=lambda case: case[0].__name__)  # Other test files import some references earlier.
+NAMES = [reference.__name__ for reference, _, _ in ROWS]
 
 
 def test_every_algorithm_has_a_reference() -> None:
@@ -17,7 +18,7 @@ def test_every_algorithm_has_a_reference() -> None:
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize(("reference", "conf", "parameters"), CASES, ids=NAMES)
+@pytest.mark.parametrize(("reference", "conf", "parameters"), ROWS, ids=NAMES)
 @pytest.mark.in_ci
 def test_models_equal_the_reference_after_every_step(reference, conf, parameters, tmp_path) -> None:
     if isinstance(graph := conf.get("topology"), nx.Graph):
