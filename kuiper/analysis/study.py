@@ -31,6 +31,7 @@ from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import counted_labels
 from kuiper.results.display_names import ABSENT, FLAGS, METHOD, DisplayNames
 from kuiper.results.notes import NUMBERS, Note, as_note
+from kuiper.results.variables import ordinals_of
 
 if TYPE_CHECKING:
     import pandas
@@ -364,6 +365,9 @@ def compared(
     gaps = [cell for cell in named if cell and tuple(cell.values()) not in there]
     lengths = [one | other for one, other in zip(length_axes(runs, recorded[0]), input_axes(runs), strict=True)]
     recorded = [{**cell, **length} for cell, length in zip(recorded, lengths, strict=True)]
+    if any(ordinals_of([run._resolved or run.config for run in runs])):  # A reader has repeated part of an artifact.
+        known, recorded = recorded[0].keys(), _told_apart(runs, recorded)
+        lengths[0] |= {axis: value for axis, value in recorded[0].items() if axis not in known}
     gaps = [{**lengths[0], **gap} for gap in gaps]
     shown = {axis for length in lengths for axis in length}
     axes = {axis: values for axis, values in study.get("axes", {}).items() if axis not in shown}

@@ -106,6 +106,18 @@ def test_runs_with_other_values_get_ordinals_and_are_not_averaged(script, tmp_pa
     assert shown()[0] == ordinals
 
 
+def test_a_readers_run_with_another_value_is_not_averaged_with_the_authors(tmp_path, monkeypatch):
+    Path("main.py").write_text("import sys\nprint('acc', len(sys.argv[2]) * 10 + int(sys.argv[4]))\n")
+    monkeypatch.setenv("WORD", "abc")
+    flags = {"first": "${oc.env:WORD}", "seed": "${seed}"}
+    submitted("both", {"script": SCRIPT | {"flags": flags}}, study={"grid": {"seed": [1, 2, 3]}})
+    written("both", tmp_path / "both.zip")
+    unpacked(tmp_path / "both.zip", tmp_path / "reviewer", monkeypatch)
+    monkeypatch.setenv("WORD", "abcdefg")
+    says("retry", "both/seed=1", "--follow", "--allow", "script")
+    assert sorted(entry.mean for entry in kuiper.table(kuiper.load("both")).cells.values()) == [32.5, 71]
+
+
 @pytest.mark.quick
 def test_only_booleans_choices_and_numbers_of_own_keys_and_axes_keep_their_values(monkeypatch):
     for name, value in {"N": "3", "YES": "true", "DEVICE": "cpu", "RULE": "median", "MISSING": "mean", "TEXT": "y"}.items():
