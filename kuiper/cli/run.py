@@ -84,8 +84,11 @@ def run(
 
 def _train(spec: Spec, pdb: bool, as_json: bool, quiet: bool, verbose: bool) -> Job:
     from kuiper.api.in_process import job as in_process
+    from kuiper.config import own_code
     from kuiper.display.progress import progress
 
+    if pdb:  # An import that fails must do so in the job, where the debugger can open.
+        own_code.permit(spec, runs_here=False)
     with progress(hidden=quiet or as_json, brief=True) as display:
         job = in_process.stage(spec, display)
     try:

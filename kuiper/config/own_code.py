@@ -15,9 +15,10 @@ import signal
 import sys
 import tempfile
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cache
 from itertools import islice
 from pathlib import Path
 from types import FunctionType
@@ -47,6 +48,7 @@ class Answer:
         fault, remedy: the reason for that. It completes "is 'mine.f', ...".
         fails_here, fails_anywhere: True if the job would fail in the same way on this machine, or on any.
         imports: the modules that the user's files have imported.
+        stamps: the size and time of those files and of the spec's folder, by path.
     """
 
     definition: Definition | None = None
@@ -55,6 +57,7 @@ class Answer:
     fails_here: bool = False
     fails_anywhere: bool = False
     imports: frozenset[str] = frozenset()
+    stamps: Mapping[Path, tuple[int, int] | None] = field(default_factory=dict)
 
 
 @dataclass
@@ -65,6 +68,7 @@ class OwnCode:
     allow: tuple[str, ...]
     runs_here: bool
     answers: dict[str, Answer] = field(default_factory=dict)
+    import_path: list[str] = field(default_factory=lambda: sys.path[:])
 
     def ask(self, target: str) -> Answer:
         """Import a target. The spec's other targets come along, since importing torch takes seconds."""
@@ -89,7 +93,7 @@ class OwnCode:
                     _isolate()
                     _copy_project(self.spec, scratch / "project")
                     _enter(scratch / "project", self.spec.path.parent)
-                    for answer in _answers(targets, self.allow):
+                    for answer in _answers(targets, self.allow, self.spec.path.parent):
                         pickle.dump(answer, file)
                 finally:
                     os._exit(0)
@@ -109,10 +113,31 @@ _permitted: dict[Path, OwnCode] = {}
 
 
 def permit(spec: Spec, runs_here: bool) -> None:
-    """Let checks import what a spec allows, and forget earlier answers. An artifact's spec needs consent first."""
-    earlier = _permitted.get(spec.path.parent)
-    allow = tuple(dict.fromkeys([*spec.allow, *(earlier.allow if earlier else ())]))
-    _permitted[spec.path.parent] = OwnCode(spec, allow, runs_here)
+    """Let checks import what a spec allows. An artifact's spec needs consent first.
+
+    An import can take seconds, so the earlier definitions stay until one of their files changes.
+    """
+    earlier = _permitted.get(spec.path.parent) or OwnCode(spec, (), runs_here)
+    stamp = cache(_stamp)
+    kept = {
+        target: answer
+        for target, answer in (earlier.answers if earlier.import_path == sys.path else {}).items()
+        if answer.definition and all(stamp(path) == before for path, before in answer.stamps.items())
+    }
+    _permitted[spec.path.parent] = OwnCode(spec, tuple(dict.fromkeys([*spec.allow, *earlier.allow])), runs_here, kept)
+
+
+def _stamp(path: Path) -> tuple[int, int] | None:
+    with suppress(OSError):
+        status = path.stat()
+        return status.st_size, status.st_mtime_ns
+    return None
+
+
+def _own_files() -> Iterator[Path]:
+    """Yield the files of the user's modules that this process has imported."""
+    files = (inspect.getattr_static(module, "__file__", None) for module in list(sys.modules.values()))
+    return filter(is_own, (Path(file) for file in files if isinstance(file, str) and "-packages/" not in file))
 
 
 def permitted(folder: Path) -> OwnCode | None:
@@ -175,9 +200,9 @@ def _contents(path: Path, skipped: set[Path]) -> Iterator[Path]:
             yield from _contents(each, {*skipped, path.resolve()})
 
 
-def _answers(targets: Sequence[str], allow: Sequence[str]) -> Iterator[tuple[str, Answer]]:
+def _answers(targets: Sequence[str], allow: Sequence[str], folder: Path) -> Iterator[tuple[str, Answer]]:
     """Yield the answer for each target, and for the other definitions of its module, which group files may name."""
-    imports, load = set(), builtins.__import__
+    imports, load, copy = set(), builtins.__import__, Path.cwd()
 
     def load_and_note(name: str, globals: Any = None, locals: Any = None, fromlist: Any = (), level: int = 0) -> Any:
         if not level and name not in imports and is_own(Path((globals or {}).get("__file__") or "?")):
@@ -194,8 +219,10 @@ def _answers(targets: Sequence[str], allow: Sequence[str]) -> Iterator[tuple[str
         module = target.rpartition(".")[0]
         defined = {name: each for name, each in vars(sys.modules[module]).items() if issubclass(type(each), _DEFINED)}
         named = {f"{module}.{name}": each for name, each in defined.items() if each.__module__ == module}
+        originals = (folder / file.relative_to(copy) if file.is_relative_to(copy) else file for file in _own_files())
+        stamps = {path: _stamp(path) for path in (folder, *originals)}
         for name, each in ({target: found} | named).items():
-            yield name, Answer(of_object(each), imports=frozenset(imports))
+            yield name, Answer(of_object(each), imports=frozenset(imports), stamps=stamps)
 
 
 def _failure(target: str, error: BaseException) -> tuple[str, str, bool, bool]:

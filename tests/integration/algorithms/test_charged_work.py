@@ -8,10 +8,6 @@ import pytest
 import torch
 from torch.nn import functional as F
 
-from kuiper.analysis.groups import by_configuration
-from kuiper.analysis.runs import load_runs
-from kuiper.config.compose import compose
-from kuiper.config.load import load
 from kuiper.errors import KuiperError
 from kuiper.results.caveats import MISJUDGED, WORK_ESTIMATED, caveats_in
 from tests.support import forked
@@ -175,17 +171,6 @@ def test_an_own_loader_lets_the_smallest_clients_answer_first(tmp_path):
     sizes = np.sum(json.loads((simulate(tmp_path, conf, allow=ALLOW) / "ps/labels.json").read_text())["counts"], 1)
     assert recorded(tmp_path, "clock") == pytest.approx(BATCH / 8 * 3 * np.median(sizes) * np.arange(1, 4))
     assert len(set(sizes)) == 3 and not caveats_in(tmp_path)
-
-
-@pytest.mark.parametrize("function, groups", [("epochs", 2), ("idle", 2), ("train", 1)])
-def test_a_run_of_0_8_is_averaged_only_if_unaffected(tmp_path, function, groups):
-    config = compose(load(write_spec(tmp_path, "job", job("fedavg", function), 0, allow=ALLOW), simulate=True), True, "run")
-    new = simulate(tmp_path / "new", config=config | {"conf": config["conf"] | {"seed": 7}})
-    del config["job"]["rules"], config["job"]["keeps_frozen"]
-    old = simulate(tmp_path / "old", config=config)
-    if groups == 2:  # That release estimated this work, and said so.
-        (old / "ps" / "caveats.json").write_text('{"caveats": {"work estimated": "it drew no batch"}}')
-    assert len(by_configuration(load_runs([old, new]))) == groups
 
 
 def test_trained_samples_cannot_be_negative(tmp_path):

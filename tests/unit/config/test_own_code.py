@@ -122,3 +122,11 @@ def data():
     assert checked(source, conf=conf, study=study)[0] == 0 and not (tmp_path / "called").exists()
     code, said = checked(source, conf=conf, study=study, build=True)
     assert (code, "no validation set" in said) == ((0, False) if "validation" in names else (3, True))
+
+
+def test_a_module_is_imported_again_only_after_an_edit_of_one_of_its_files(checked, tmp_path):
+    counter = f"open({str(tmp_path / 'imports')!r}, 'a').write('x')\nfrom parts.rules import rule\n"
+    assert checked(counter, {"parts/rules.py": RULE}, allow=["asked", "parts"])[0] == 0
+    assert check(tmp_path / "project/conf.yml") == 0 and (tmp_path / "imports").read_text() == "x"
+    (tmp_path / "project/parts/rules.py").write_text(RULE.replace("scale", "scales"))
+    assert check(tmp_path / "project/conf.yml") == 3
