@@ -13,6 +13,7 @@ import re
 import shutil
 import signal
 import sys
+import sysconfig
 import tempfile
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,7 +22,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from itertools import islice
 from pathlib import Path
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any
 
 from kuiper._base.user_code import is_own, own_frames
@@ -35,6 +36,7 @@ from kuiper.work.startup.sitecustomize import import_from_copy
 
 SECONDS = 60
 _MAX_FILES, _MAX_BYTES = 1000, 50 << 20
+_NOT_OWN = f"{sysconfig.get_path('stdlib')}/", f"{Path(__file__).parents[1]}/"
 _DEFINED = FunctionType, type
 _TARGET = re.compile(r"_target_': '([\w.]+)'")
 
@@ -48,7 +50,7 @@ class Answer:
         fault, remedy: the reason for that. It completes "is 'mine.f', ...".
         fails_here, fails_anywhere: True if the job would fail in the same way on this machine, or on any.
         imports: the modules that the user's files have imported.
-        stamps: the size and time of those files and of the spec's folder, by path.
+        stamps: the size and time of those files, by path.
     """
 
     definition: Definition | None = None
@@ -134,10 +136,12 @@ def _stamp(path: Path) -> tuple[int, int] | None:
     return None
 
 
-def _own_files() -> Iterator[Path]:
-    """Yield the files of the user's modules that this process has imported."""
-    files = (inspect.getattr_static(module, "__file__", None) for module in list(sys.modules.values()))
-    return filter(is_own, (Path(file) for file in files if isinstance(file, str) and "-packages/" not in file))
+def _own_modules() -> dict[str, Path]:
+    """Return the file of each of the user's modules that this process has imported. Most of thousands are not."""
+    modules = [(name, each) for name, each in sys.modules.copy().items() if issubclass(type(each), ModuleType)]
+    files = ((name, str(object.__getattribute__(each, "__dict__").get("__file__"))) for name, each in modules)
+    others = ((name, file) for name, file in files if "-packages/" not in file and not file.startswith(_NOT_OWN))
+    return {name: Path(file) for name, file in others if is_own(Path(file))}
 
 
 def permitted(folder: Path) -> OwnCode | None:
@@ -181,9 +185,8 @@ def _copy_project(spec: Spec, copy: Path) -> None:
 
 def _enter(copy: Path, folder: Path) -> None:
     """Work in a copy of a folder, and import from there what it has."""
-    for name, module in list(sys.modules.items()):  # This process may have imported them before an edit.
-        file = Path(str(inspect.getattr_static(module, "__file__", "")))
-        if name != "__main__" and file.is_relative_to(folder) and is_own(file):
+    for name, file in _own_modules().items():  # This process may have imported them before an edit.
+        if name != "__main__" and file.is_relative_to(folder):
             del sys.modules[name]
     sys.path[:] = map(os.path.abspath, sys.path)
     import_from_copy(str(folder), str(copy))
@@ -210,7 +213,8 @@ def _answers(targets: Sequence[str], allow: Sequence[str], folder: Path) -> Iter
         return load(name, globals, locals, fromlist, level)
 
     builtins.__import__ = load_and_note
-    for target in dict.fromkeys(targets):
+    answered: set[str] = set()
+    for target in (each for each in dict.fromkeys(targets) if each not in answered):
         try:
             found = factory({"_target_": target}, allow).func
         except Exception as error:
@@ -219,8 +223,10 @@ def _answers(targets: Sequence[str], allow: Sequence[str], folder: Path) -> Iter
         module = target.rpartition(".")[0]
         defined = {name: each for name, each in vars(sys.modules[module]).items() if issubclass(type(each), _DEFINED)}
         named = {f"{module}.{name}": each for name, each in defined.items() if each.__module__ == module}
-        originals = (folder / file.relative_to(copy) if file.is_relative_to(copy) else file for file in _own_files())
-        stamps = {path: _stamp(path) for path in (folder, *originals)}
+        files = _own_modules().values()
+        originals = (folder / file.relative_to(copy) if file.is_relative_to(copy) else file for file in files)
+        stamps = {path: _stamp(path) for path in originals}
+        answered.update(named)
         for name, each in ({target: found} | named).items():
             yield name, Answer(of_object(each), imports=frozenset(imports), stamps=stamps)
 

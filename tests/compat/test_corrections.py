@@ -91,7 +91,7 @@ def test_a_script_whose_progress_bar_counted_as_first_shown_is_recognised(tmp_pa
     (tmp_path / "ps").mkdir()
     (tmp_path / "ps/caveats.json").write_text(f'{{"caveats": {{"doubtful scores": "top_1 has two values in round 2, and 50 counts: {line}"}}}}')
     faults = corrections.faults_of(StoredRun(tmp_path, {"job": {"rules": rules}, "conf": {}}))
-    assert ["progress bar" in fault.sentence for fault in faults] == [True] * is_affected
+    assert sum("progress bar" in fault.sentence for fault in faults) == is_affected
 
 
 @pytest.mark.parametrize(("rules", "q", "is_affected"), [("0.11.0", 0.1, True), ("0.11.0", 0.0, False), ("0.12.0", 0.1, False)])

@@ -228,14 +228,15 @@ def test_a_submitter_that_dies_in_the_middle(spec: Spec) -> None:
     assert stop(job).state is State.STOPPED
 
 
-def test_jobs_whose_queue_still_imports_have_started(tmp_path: Path) -> None:
+def test_jobs_whose_queue_still_imports_have_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Their first heartbeat comes once their queue has imported and read all that they share, which can take minutes."""
+    monkeypatch.setattr(cluster_start.timeouts, "START", 0.0)
     jobs = []
     for name in ("seed=1", "seed=2"):
         (tmp_path / name / "ps").mkdir(parents=True)
         (tmp_path / name / "ps" / "agent.lock").write_text(json.dumps({**myself(), "queued": True}))
         jobs.append(Job(tmp_path / name, name, name, "simulate", 0.0, 1.0, [PlacedProcess("ps", "localhost")],
                         [HostRun(Address("localhost"), str(tmp_path / name))]))
-    assert [status.state for status in cluster_start._await_heartbeats(jobs, 0.0)] == [State.STARTING] * 2
+    assert [status.state for status in cluster_start._await_heartbeats(jobs, False)] == [State.STARTING] * 2
     with pytest.raises(JobFailed, match="no heartbeat from ps"):
-        cluster_start._await_heartbeats(jobs[:1], 0.0)
+        cluster_start._await_heartbeats(jobs[:1], False)
