@@ -18,7 +18,7 @@ import tempfile
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from itertools import islice
 from pathlib import Path
@@ -59,7 +59,7 @@ class Answer:
     fails_here: bool = False
     fails_anywhere: bool = False
     imports: frozenset[str] = frozenset()
-    stamps: Mapping[Path, tuple[int, int] | None] = field(default_factory=dict)
+    stamps: Mapping[str, tuple[int, int] | None] = field(default_factory=dict)
 
 
 @dataclass
@@ -74,6 +74,9 @@ class OwnCode:
 
     def ask(self, target: str) -> Answer:
         """Import a target. The spec's other targets come along, since importing torch takes seconds."""
+        if target not in self.answers and self._is_loaded(target.rpartition(".")[0]):
+            with suppress(SpecError):  # The child explains it.
+                self.answers[target] = Answer(of_object(factory({"_target_": target}, self.allow).func))
         if target not in self.answers:
             named = _TARGET.findall(repr([self.spec.job_conf, self.spec.document.data]))
             others = [each for each in named if each.startswith(self.allow) and each not in self.answers]
@@ -84,6 +87,11 @@ class OwnCode:
                 module = target.rpartition(".")[0]
                 self.answers |= {each: late for each in (target, *others) if each.rpartition(".")[0] == module}
         return self.answers[target]
+
+    def _is_loaded(self, module: str) -> bool:
+        """Return True for a module outside the spec's folder that this process has, so that no import is needed."""
+        file = getattr(sys.modules.get(module), "__file__", None)
+        return file is not None and not Path(file).is_relative_to(self.spec.path.parent)
 
     def _in_child(self, targets: Sequence[str], scratch: Path) -> dict[str, Answer]:
         answers: dict[str, Answer] = {}
@@ -107,7 +115,7 @@ class OwnCode:
             file.seek(0)
             with suppress(EOFError, pickle.UnpicklingError):
                 while True:
-                    answers.update([pickle.load(file)])
+                    answers |= pickle.load(file)
         return answers
 
 
@@ -124,24 +132,23 @@ def permit(spec: Spec, runs_here: bool) -> None:
     kept = {
         target: answer
         for target, answer in (earlier.answers if earlier.import_path == sys.path else {}).items()
-        if answer.definition and all(stamp(path) == before for path, before in answer.stamps.items())
+        if answer.stamps and all(stamp(path) == before for path, before in answer.stamps.items())
     }
     _permitted[spec.path.parent] = OwnCode(spec, tuple(dict.fromkeys([*spec.allow, *earlier.allow])), runs_here, kept)
 
 
-def _stamp(path: Path) -> tuple[int, int] | None:
+def _stamp(path: str) -> tuple[int, int] | None:
     with suppress(OSError):
-        status = path.stat()
+        status = os.stat(path)
         return status.st_size, status.st_mtime_ns
     return None
 
 
-def _own_modules() -> dict[str, Path]:
-    """Return the file of each of the user's modules that this process has imported. Most of thousands are not."""
+def _module_files() -> dict[str, str]:
+    """Return the file of each imported module, except those of kuiper and of libraries."""
     modules = [(name, each) for name, each in sys.modules.copy().items() if issubclass(type(each), ModuleType)]
     files = ((name, str(object.__getattribute__(each, "__dict__").get("__file__"))) for name, each in modules)
-    others = ((name, file) for name, file in files if "-packages/" not in file and not file.startswith(_NOT_OWN))
-    return {name: Path(file) for name, file in others if is_own(Path(file))}
+    return {name: file for name, file in files if "-packages/" not in file and not file.startswith(_NOT_OWN)}
 
 
 def permitted(folder: Path) -> OwnCode | None:
@@ -185,8 +192,8 @@ def _copy_project(spec: Spec, copy: Path) -> None:
 
 def _enter(copy: Path, folder: Path) -> None:
     """Work in a copy of a folder, and import from there what it has."""
-    for name, file in _own_modules().items():  # This process may have imported them before an edit.
-        if name != "__main__" and file.is_relative_to(folder):
+    for name, file in _module_files().items():  # This process may have imported them before an edit.
+        if name != "__main__" and file.startswith(f"{folder}/") and is_own(Path(file)):
             del sys.modules[name]
     sys.path[:] = map(os.path.abspath, sys.path)
     import_from_copy(str(folder), str(copy))
@@ -203,9 +210,9 @@ def _contents(path: Path, skipped: set[Path]) -> Iterator[Path]:
             yield from _contents(each, {*skipped, path.resolve()})
 
 
-def _answers(targets: Sequence[str], allow: Sequence[str], folder: Path) -> Iterator[tuple[str, Answer]]:
+def _answers(targets: Sequence[str], allow: Sequence[str], folder: Path) -> Iterator[dict[str, Answer]]:
     """Yield the answer for each target, and for the other definitions of its module, which group files may name."""
-    imports, load, copy = set(), builtins.__import__, Path.cwd()
+    imports, load, copy = set(), builtins.__import__, os.getcwd()
 
     def load_and_note(name: str, globals: Any = None, locals: Any = None, fromlist: Any = (), level: int = 0) -> Any:
         if not level and name not in imports and is_own(Path((globals or {}).get("__file__") or "?")):
@@ -218,17 +225,15 @@ def _answers(targets: Sequence[str], allow: Sequence[str], folder: Path) -> Iter
         try:
             found = factory({"_target_": target}, allow).func
         except Exception as error:
-            yield target, Answer(None, *_failure(target, error), imports=frozenset(imports))
+            yield {target: Answer(None, *_failure(target, error), imports=frozenset(imports))}
             continue
         module = target.rpartition(".")[0]
         defined = {name: each for name, each in vars(sys.modules[module]).items() if issubclass(type(each), _DEFINED)}
         named = {f"{module}.{name}": each for name, each in defined.items() if each.__module__ == module}
-        files = _own_modules().values()
-        originals = (folder / file.relative_to(copy) if file.is_relative_to(copy) else file for file in files)
-        stamps = {path: _stamp(path) for path in originals}
+        originals = {file.replace(copy, str(folder), 1) for file in _module_files().values()}
+        known = Answer(imports=frozenset(imports), stamps={file: _stamp(file) for file in originals})
         answered.update(named)
-        for name, each in ({target: found} | named).items():
-            yield name, Answer(of_object(each), imports=frozenset(imports), stamps=stamps)
+        yield {name: replace(known, definition=of_object(each)) for name, each in ({target: found} | named).items()}
 
 
 def _failure(target: str, error: BaseException) -> tuple[str, str, bool, bool]:
