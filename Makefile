@@ -36,7 +36,7 @@ unexport PYTHONDONTWRITEBYTECODE
 WORKERS ?= $(if $(filter test,$@),2,3)
 CLUSTER_WORKERS ?= 4
 # The budget of each target, in the CPU seconds of tests/times.txt. Except for `test`, it applies only with ROTATE=1.
-BUDGET_test := 210
+BUDGET_test := 225
 BUDGET_test-slow := 900
 BUDGET_test-cluster := 260
 BUDGET_test-slurm := 130
