@@ -214,6 +214,8 @@ INTENDED = [
              "this attack shuffles the samples of one read, and an attacker's local_data reads the user's Dataset one sample at a time"),
     Intended(("own metric",), lambda job: "evaluate" in job.declared("recipe").get("_sets_", ()), ALL,
              "these recipes predict in their `evaluate`, and a metric sees only the model's own output"),
+    Intended(("built-in step",), lambda job: job.has("attack=fang_krum") and job.has("model=convnet"), ("* *top_1*", "* per_class", "* nodes*", "model.json scores"),
+             "a bias before BatchNorm has only rounding errors as its gradient, and this attack takes their signs, which can flip a prediction"),
     Intended(("inline parts",), lambda job: True, ("training_perf sample_mode",), "an inline object is named by its target"),
     Intended((*STEPS, *OBJECTS, "mean in server_update", "cpu"), lambda job: True, ("* digest", "* score"), "a digest shows rounding, and a metric of the user's has another label"),
 ]

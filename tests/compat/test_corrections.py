@@ -76,7 +76,8 @@ def test_resume_and_fork_pass_on_a_possible_fault(home, command, monkeypatch):
 def test_of_the_runs_of_0_11_only_the_affected_have_faults(home):
     faults = {path.parts[-3]: corrections.faults_of(StoredRun(path.parent)) for path in home.glob("logs/*/*/config.yaml")}
     shares_a_module = "personal_samples"  # It imports the file that has unlabelled data, so it is possibly affected.
-    assert {name for name, found in faults.items() if found} == {*CORRECTED, "default_scored_samples", shares_a_module}
+    stale_buffers = "asynchronous_attributes", "asynchronous_messages", "case_stale"
+    assert {name for name, found in faults.items() if found} == {*CORRECTED, *stale_buffers, "default_scored_samples", shares_a_module}
     ledger.register(home / "logs")
     with pytest.raises(SpecError, match="0.12.0 corrected the samples on which peers are scored"):
         fork(ledger.find("default_scored_samples"))

@@ -168,7 +168,7 @@ def test_fine_tuning_for_scores_does_not_change_training(more, tmp_path, caplog)
 
 
 def test_a_kept_loader_draws_the_same_transforms_whether_it_is_stored_or_alive(tmp_path):
-    common = FINE_TUNED | {"dataset": own("noisy", "client_habits", kind="torch")}
+    common = FINE_TUNED | {"dataset": own("noisy", "client_habits", kind="torch"), "client_holdout": 0, "client_test": "matched"}
     stored, alive = (run(tmp_path / str(len(each)), conf_of("Client", each) | common) for each in (["Loader"], ["Loader", "UnusedIterator"]))
     assert last(stored, "digest") == last(alive, "digest")
 

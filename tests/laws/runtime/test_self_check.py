@@ -149,7 +149,8 @@ def test_the_check_holds_one_model_at_a_time_and_takes_ten_steps(tmp_path, monke
         builder.checked()
     finally:
         gc.enable()
-    assert most == [0, 0, 0] and len(steps) == 10 + 2 * 3 + 1  # two scores, which first try whether the loss is a sum, and the trial step of the job's own model
+    # Two scores, which first try whether the loss is a sum, the trial step of the job's own model, and two plain passes for the compute factor.
+    assert most == [0, 0, 0] and len(steps) == 10 + 2 * 3 + 1 + 2
 
 
 def test_a_study_checks_each_set_of_objects_once(tmp_path, monkeypatch):
