@@ -113,7 +113,7 @@ def allocator_peak() -> int:
     cuda = sys.modules.get("torch.cuda")
     if cuda is None or not cuda.is_initialized():
         return 0
-    return 1 + (int(max(map(cuda.max_memory_reserved, range(cuda.device_count())))) >> 20)
+    return 1 + (int(max(map(cuda.max_memory_reserved, range(cuda.device_count())), default=0)) >> 20)
 
 
 def log_allocator(path: str, peak: int, has_trained: bool = False) -> None:

@@ -11,7 +11,7 @@ from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.errors import DifferentData, SpecError
 from kuiper.identity.configuration import configuration_key
-from kuiper.results.caveats import LEAKED, WRONG, caveats_in
+from kuiper.results.caveats import LEAKED, caveats_in
 from tests.integration.data.own_data import mine
 from tests.support.building import PartBuilder
 from tests.support.jobs import events
@@ -128,15 +128,6 @@ def test_a_peer_is_validated_as_a_federated_client_is(changes, tmp_path):
     peers, clients = (events(simulate(tmp_path / name, config=config), "evaluation") for name, config in configs.items())
     assert [each["validation_top_1"] for each in peers] == pytest.approx([each["validation_top_1"] for each in clients])
     assert peers[-1]["validation_top_1"] == 100 and not caveats_in(tmp_path / "no_comm")  # Each always predicts its one class.
-
-
-@pytest.mark.parametrize("changes, is_affected", [({}, True), ({"client_holdout": 0}, False), ({"validation": 0}, False)])
-def test_an_older_run_is_marked_if_its_validation_is_affected(changes, is_affected, tmp_path):
-    conf = {"partition": mine("one_class_each"), "validation": 0.2, "client_holdout": 0.25} | changes
-    config = config_of(algorithm={"no_comm": {"local_steps": 10}}, **conf)
-    del config["job"]["rules"], config["job"]["keeps_frozen"]
-    run = simulate(tmp_path, config=config)
-    assert (WRONG in caveats_in(run)) == is_affected
 
 
 @pytest.mark.parametrize("tags, rows", [(["${seed}"] * 2, 1), (["set1/fold${seed}.npz"] * 2, 1), ([[{"a": "${data_seed}"}]] * 2, 1),

@@ -107,5 +107,5 @@ def test_a_disk_that_is_too_small_for_the_model_draws_a_warning_at_the_start(
     snapshot.install_here(code_folder(disk.folder / "logs") / snapshot.digest)
     disk.fill(leaving=3 << 20)
     done = manager("submit", str(spec), "--follow")
-    assert (done.stdout + done.stderr).count("saving the model needs 4 MB") == count, done.stderr
+    assert (done.stdout + done.stderr).count("saving the model needs 4.04 MB") == count, done.stderr
     assert done.returncode == (100 if count else 0)

@@ -1,7 +1,6 @@
 """The work of reading a finished study, counted in reads and not in time."""
 
 import json
-import os
 import shutil
 import subprocess
 import sys
@@ -14,7 +13,6 @@ from kuiper.analysis import groups
 from kuiper.analysis.runs import load_runs
 from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import CaveatWarning
-from tests.support.jobs import ROOT
 from tests.support.run_dirs import write_run
 from tests.support.scripts import output, project, submitted
 
@@ -56,9 +54,7 @@ def test_each_further_job_costs_a_command_the_same_number_of_reads(tmp_path, mon
         submitted(study_of(folder, size))
         for command in commands:
             words = [sys.executable, "-c", COUNT_READS, str(count), *command]
-            subprocess.run(
-                words, cwd=folder, env=os.environ | {"PYTHONPATH": str(ROOT)}, check=True, capture_output=True
-            )
+            subprocess.run(words, cwd=folder, check=True, capture_output=True)
             reads[command].append(int(count.read_text()))
     for command, (small, medium, large) in reads.items():
         assert 0 < medium - small == large - medium, command
