@@ -153,6 +153,7 @@ def without_longer_continuations(runs: Sequence[Run]) -> list[Run]:
 def length_notes(runs: Sequence[Run]) -> list[Note]:
     """Return sentences that name the scripts which have ended after another round than their other seeds."""
     short: dict[Path, str] = {}
+    runs = without_longer_continuations(runs)  # The summary of `submit` has the runs as they ended.
     for seeds in _seeds_of_scripts(runs):
         last = max(run.rounds[-1] for run in seeds)
         short |= {

@@ -77,11 +77,13 @@ def test_a_corrected_script_resume_continues_after_a_failed_continuation(tmp_pat
 
 
 def test_a_continued_seed_that_trains_longer_than_the_others_is_left_out(tmp_path, gates):
-    source = SOURCE.replace("range(first, 13)", "range(first, first + 12)").replace("    gate(step)", "    args.seed < 3 or gate(step)")
+    source = SOURCE.replace("range(first, 13)", "range(first, first + 12)").replace("    gate(step)", "    args.seed != 2 or gate(step)")
     stopped_in(gates, project(tmp_path, source, SCRIPT | {"flags": {"seed": "${seed}"}}, study={"grid": {"seed": [1, 2, 3]}, "parallel": 1}), 7)
-    output("resume", "job", "--follow")
+    summary = output("submit", tmp_path / "conf.yml", "--follow")
     table = output("report", "job", "--table")
-    assert "62.00" in table and "seed=3 to round 18" in table and "before their other seeds" not in table
+    assert "62.00" in table
+    for shown in (summary, table):
+        assert "seed=2 to round 18" in shown and "before their other seeds" not in shown
 
 
 @pytest.mark.parametrize("keys", [{}, TWO], ids=["one", "two"])
