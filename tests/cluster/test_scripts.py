@@ -71,6 +71,17 @@ def test_a_study_runs_on_hosts_without_torch_and_is_read_again_there(lab, tmp_pa
     assert Path(jobs[0]["run_dir"], "work", "project", "model.txt").read_text() == "trained"
 
 
+def test_a_script_on_another_host_gets_the_split(lab, tmp_path):
+    source = "import json, sys\nprint('acc', len(set(sum(json.load(open(sys.argv[2]))['train'], []))) / 100)"
+    script = {"command": "python main.py", "flags": {"split": "${split}"}, "scores": ["acc {top_1}"]}
+    spec = hosts_of(lab) | {"ps_ip": [], "job_name": "job", "log_path": str(tmp_path / "project/logs")}
+    spec |= {"study": {"on_workers": True, "methods": {"Theirs": {"script": script}}, "grid": {"seed": [1, 2]}}}
+    spec |= {"job_conf": {"num_workers": 3, "dataset": {"synthetic": {"samples": 600}}}}
+    write_files(tmp_path / "project", {"main.py": source, "conf.yml": json.dumps(spec)})
+    assert [curve(job) for job in submitted(tmp_path / "project/conf.yml")] == [{1: 6.0}] * 2
+    assert len([path for host in lab.hosts for path in Path(host.home).rglob("split.json")]) == 2
+
+
 def test_collect_fetches_all_that_a_script_wrote(lab, tmp_path):
     source = """
         import os, random
