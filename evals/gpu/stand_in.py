@@ -6,6 +6,7 @@ It writes stand_in.md beside this file. The counts are the same on every machine
 """
 
 import os
+import platform
 import shutil
 import tempfile
 import uuid
@@ -108,7 +109,8 @@ def loop_counts(model: str) -> Counts:
 
 
 def _report(folder: Path) -> Iterator[str]:
-    yield f"Written by `python -m evals.gpu.stand_in`, with kuiper {kuiper.__version__} and torch {torch.__version__}."
+    versions = f"kuiper {kuiper.__version__}, Python {platform.python_version()} and torch {torch.__version__}"
+    yield f"Written by `python -m evals.gpu.stand_in`, with {versions}."
     yield "The [README](README.md#on-a-stand-in-card) has the method.\n"
     yield "| Model | Program | Operations per step | Waits per step | Operations per round | Waits per round |"
     yield "|---|---|--:|--:|--:|--:|"

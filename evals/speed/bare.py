@@ -1,7 +1,7 @@
-"""FedAvg as one writes it by hand in PyTorch, as fast as that goes: flat parameters, samples in memory, one thread
-a process, channels_last convolutions, results through shared memory.
+"""FedAvg as one writes it by hand in PyTorch, as fast as that goes: flat parameters, samples in memory, one thread,
+channels_last convolutions.
 
-    python evals/speed/bare.py {mlp,cnn,shufflenet} CLIENTS PER_ROUND SAMPLES BATCH PROCESSES
+    python evals/speed/bare.py {mlp,cnn,shufflenet} CLIENTS PER_ROUND SAMPLES BATCH
 
 runs a round for every line that it reads, and says when one is done.
 """
@@ -10,7 +10,6 @@ import sys
 
 import torch
 from torch import nn
-from torch.multiprocessing import get_context
 from torch.nn import functional
 
 from kuiper.models.torchvision_model import torchvision_model
@@ -61,45 +60,18 @@ class Client:
         torch.sub(self.theta, theta, out=out)
 
 
-def serve(
-    kind: str,
-    data: tuple[torch.Tensor, torch.Tensor],
-    samples: int,
-    batch: int,
-    theta: torch.Tensor,
-    rows: torch.Tensor,
-    pipe: object,
-) -> None:
-    client = Client(kind, data, samples, batch)
-    while True:
-        for index, number in pipe.recv():
-            client.train(theta, number, rows[index])
-        pipe.send(None)
-
-
 def main() -> None:
-    kind, numbers = sys.argv[1], [int(word) for word in sys.argv[2:]]
-    clients, per_round, samples, batch, processes = numbers
+    kind = sys.argv[1]
+    clients, per_round, samples, batch = map(int, sys.argv[2:])
     torch.manual_seed(1)
     data = torch.randn(clients * samples, 1, 28, 28), torch.randint(10, (clients * samples,))
     here = Client(kind, data, samples, batch)
-    theta = here.theta.clone().share_memory_()
-    rows = torch.zeros(per_round, len(theta)).share_memory_()
-    pipes = []
-    for _ in range(processes if processes > 1 else 0):
-        ours, theirs = get_context("fork").Pipe()
-        arguments = (kind, data, samples, batch, theta, rows, theirs)
-        get_context("fork").Process(target=serve, args=arguments, daemon=True).start()
-        pipes.append(ours)
+    theta = here.theta.clone()
+    rows = torch.zeros(per_round, len(theta))
     print("done", flush=True)
     while sys.stdin.readline():
-        chosen = list(enumerate(torch.randperm(clients)[:per_round].tolist()))
-        for part, pipe in enumerate(pipes):
-            pipe.send(chosen[part :: len(pipes)])
-        for index, number in chosen if not pipes else ():
+        for index, number in enumerate(torch.randperm(clients)[:per_round].tolist()):
             here.train(theta, number, rows[index])
-        for pipe in pipes:
-            pipe.recv()
         theta += rows.mean(0)
         print("done", flush=True)
 

@@ -1,22 +1,12 @@
-"""Seconds a round of federated averaging: kuiper, with and without a pool, against a loop written by hand.
+"""The workloads of peers.py, and kuiper and a plain loop as contenders that run one round at a time."""
 
-    python evals/speed/simulation.py [--rounds 40] [--only mlp-32 ...]
-
-The contenders live side by side and take turns, a round each, so that whatever else the machine does meets all.
-Prints a table. The recorded results are those of peers.py, which uses the same workloads.
-"""
-
-import argparse
 import json
 import os
-import statistics
 import subprocess
 import sys
-import tempfile
 import time
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
-from typing import IO
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -35,26 +25,18 @@ MODELS = {
     "shufflenet": {"torchvision": {"name": "shufflenet_v2_x0_5"}},
 }
 CORES = 2
-CONTENDERS = {"by hand, 1 process": 1, "by hand, 2 processes": CORES, "kuiper": None, "kuiper, pool: 2": CORES}
 WARM_UP = 2  # rounds
 
 
 class Contender:
     """Something that runs a round when it is told to."""
 
-    def __init__(
-        self,
-        words: list[str],
-        pipes: tuple[Path, Path] | None = None,
-        stderr: IO[str] | None = None,
-        **environment: str,
-    ) -> None:
+    def __init__(self, words: list[str], pipes: tuple[Path, Path] | None = None, **environment: str) -> None:
         """Without pipes it is told on its standard input, and says on its output that a round is done."""
         std = None if pipes else subprocess.PIPE
         self.process = subprocess.Popen(
-            words, cwd=ROOT, env=os.environ | environment, stdin=std, stdout=std or subprocess.DEVNULL, stderr=stderr,
-            text=True,
-        )  # fmt: skip
+            words, cwd=ROOT, env=os.environ | environment, stdin=std, stdout=std or subprocess.DEVNULL, text=True
+        )
         self.go = open(pipes[0], "w", buffering=1) if pipes else self.process.stdin
         self.done = open(pipes[1]) if pipes else self.process.stdout
         self.wait()
@@ -75,13 +57,12 @@ class Contender:
         self.process.wait()
 
 
-def by_hand(name: str, processes: int) -> Contender:
-    words = [sys.executable, str(HERE / "bare.py"), *map(str, WORKLOADS[name]), str(processes)]
+def by_hand(name: str) -> Contender:
+    words = [sys.executable, str(HERE / "bare.py"), *map(str, WORKLOADS[name])]
     return Contender(words, OMP_NUM_THREADS="1", MKL_NUM_THREADS="1")
 
 
-def ours(name: str, pool: int | str | None, rounds: int, folder: Path) -> tuple[Contender, float]:
-    """And the seconds from its start to its first round."""
+def ours(name: str, pool: int, rounds: int, folder: Path) -> Contender:
     kind, clients, per_round, samples, batch = WORKLOADS[name]
     pipes = folder / f"go-{pool}", folder / f"done-{pool}"
     for pipe in pipes:
@@ -95,58 +76,4 @@ def ours(name: str, pool: int | str | None, rounds: int, folder: Path) -> tuple[
     words = [sys.executable, "manager.py", "submit", str(HERE / "fedavg.yml"), "--follow", "-q"]
     for key, value in options.items():
         words += ["-o", f"{key}={json.dumps(value)}"]
-    contender = Contender(words, pipes, XDG_STATE_HOME=f"{folder}/state")  # another benchmark may run beside it
-    begun = time.time()
-    proc = next((folder / f"speed-{pool}").glob("*/ps/proc.json"))
-    return contender, begun - json.loads(proc.read_text())["started"]
-
-
-def play(name: str, rounds: int, starts: dict[str, list[float]]) -> dict[str, list[float]]:
-    """Seconds of each contender's rounds."""
-    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
-        contenders = {}
-        for label, count in CONTENDERS.items():
-            if label.startswith("kuiper"):
-                contenders[label], start = ours(name, count, rounds + WARM_UP, Path(folder))
-                starts.setdefault(label, []).append(start)
-            else:
-                contenders[label] = by_hand(name, count)
-            stack.callback(contenders[label].end)
-        found: dict[str, list[float]] = {label: [] for label in contenders}
-        for turn in range(rounds + WARM_UP - 1):  # after its last, kuiper evaluates and ends
-            for label, contender in contenders.items():
-                seconds = contender.round()
-                if turn >= WARM_UP:
-                    found[label].append(seconds)
-        for label in CONTENDERS:
-            if label.startswith("kuiper"):
-                print(file=contenders[label].go, flush=True)
-    return found
-
-
-def importing_torch() -> float:
-    began = time.perf_counter()
-    subprocess.run([sys.executable, "-c", "import torch"], check=True)
-    return time.perf_counter() - began
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=40)
-    parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
-    arguments = parser.parse_args()
-    starts: dict[str, list[float]] = {"import torch": []}
-    print("|", " | ".join(["workload", *CONTENDERS]), "|\n|", "---|" * (1 + len(CONTENDERS)))
-    for name in arguments.only:
-        starts["import torch"].append(importing_torch())
-        found = play(name, arguments.rounds, starts)
-        cells = [f"{statistics.median(seconds):.4f} ({min(seconds):.4f})" for seconds in found.values()]
-        print("|", " | ".join([name, *cells]), "|", flush=True)
-    print(
-        "\nstart to first round, median (least):",
-        {label: f"{statistics.median(s):.1f} ({min(s):.1f})" for label, s in starts.items()},
-    )
-
-
-if __name__ == "__main__":
-    main()
+    return Contender(words, pipes, XDG_STATE_HOME=f"{folder}/state")

@@ -2,7 +2,7 @@
 
     python -m evals.speed.large [--only TEXT ...] [--turns 9] [--checkout FOLDER]
 
-The contenders of a comparison take turns, one step each. The table that it prints is in README.md.
+The contenders of a comparison take turns, one step each. A full run writes the table in README.md.
 """
 
 import argparse
@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from evals.machine import measured_with
+from evals.pages import publish
 from evals.speed.large.contenders import HERE, baseline, job
 
 WARM_UP = 2
@@ -90,13 +91,20 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=9, help="timed steps; five times as many of the short ones")
     parser.add_argument("--checkout", type=Path, default=HERE.parents[2], help="of the kuiper to measure")
     arguments = parser.parse_args()
-    print(f"{measured_with()} `--turns {arguments.turns}`\n")
-    print("| Model | Nodes | Job | Seconds per step | Peak GB | Time ratio (quartiles) | Memory ratio |")
-    print("|---|---|---|---|---|---|---|", flush=True)
+    lines = [
+        f"{measured_with()} `--turns {arguments.turns}`\n",
+        "| Model | Nodes | Job | Seconds per step | Peak GB | Time ratio (quartiles) | Memory ratio |",
+        "|---|---|---|---|---|---|---|",
+    ]
+    print(*lines, sep="\n", flush=True)
     for comparison in comparisons():
         if all(word in f"{comparison.model} {comparison.nodes} {list(comparison.jobs)}" for word in arguments.only):
             turns = arguments.turns * (5 if comparison.nodes < 8 else 1)
-            print(*measure(comparison, turns, arguments.checkout), sep="\n", flush=True)
+            for line in measure(comparison, turns, arguments.checkout):
+                lines.append(line)
+                print(line, flush=True)
+    if not arguments.only:
+        publish(HERE / "README.md", "large", *lines)
 
 
 if __name__ == "__main__":

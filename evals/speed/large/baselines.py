@@ -7,13 +7,11 @@ Only the model definitions come from kuiper.
 import copy
 import sys
 from collections.abc import Callable, Iterator
-from functools import partial
 from pathlib import Path
 
 import torch
 import torch.distributed as dist
 from torch import Tensor, nn
-from torch.distributed.algorithms.ddp_comm_hooks import default_hooks, powerSGD_hook
 from torch.nn import functional
 
 BATCH, SAMPLES, LR, MOMENTUM = 32, 2000, 0.001, 0.9
@@ -59,32 +57,15 @@ def train_step(model: nn.Module, loss: Loss, optimizer: torch.optim.SGD) -> None
     optimizer.zero_grad()
 
 
-def distributed(model: nn.Module, hook: str | None = None) -> nn.Module:
-    """Wrap a model in DistributedDataParallel, with the communication hook "fp16" or "power_sgd" (rank 2)."""
-    bucket_mb = 1000 if hook == "power_sgd" else None  # on gloo, this hook fails with several buckets
-    wrapped = nn.parallel.DistributedDataParallel(
-        model, gradient_as_bucket_view=True, broadcast_buffers=False, bucket_cap_mb=bucket_mb
-    )
-    if hook == "fp16":
-        wrapped.register_comm_hook(None, default_hooks.fp16_compress_hook)
-    if hook == "power_sgd":
-        state = powerSGD_hook.PowerSGDState(None, matrix_approximation_rank=2, start_powerSGD_iter=2)
-        wrapped.register_comm_hook(state, powerSGD_hook.powerSGD_hook)
-    return wrapped
-
-
-def ddp(model: nn.Module, loss: Loss, nodes: int, steps: Iterator[int], hook: str | None = None) -> None:
+def ddp(model: nn.Module, loss: Loss, nodes: int, steps: Iterator[int]) -> None:
     """Train with DistributedDataParallel on gloo; this process is the rank in the last argument."""
     store = dist.FileStore(f"{sys.argv[5]}.store", nodes)
     dist.init_process_group("gloo", store=store, rank=int(sys.argv[6]), world_size=nodes)
-    model = distributed(model, hook)
+    model = nn.parallel.DistributedDataParallel(model, gradient_as_bucket_view=True, broadcast_buffers=False)
     optimizer = sgd(model)
     for _ in steps:
         train_step(model, loss, optimizer)
     dist.destroy_process_group()
-
-
-ddp_fp16, ddp_power_sgd = partial(ddp, hook="fp16"), partial(ddp, hook="power_sgd")
 
 
 def accumulate(model: nn.Module, loss: Loss, nodes: int, steps: Iterator[int]) -> None:

@@ -16,8 +16,7 @@ import yaml
 from kuiper.kinds.training import KEEP_MEMORY
 
 HERE = Path(__file__).parent
-MODULES = [HERE / f"{name}.py" for name in ("gate", "noise", "user_steps", "fedkd", "clusters", "without")]
-MODULES += [HERE.parents[2] / "examples" / name / f"{name}.py" for name in ("fedproto", "fedamp")]
+MODULES = [HERE / "gate.py", HERE / "noise.py"]
 """The modules that a job may name targets in."""
 PATIENCE = 300.0
 ENVIRONMENT = {
@@ -123,5 +122,5 @@ def programs(folder: Path, name: str, commands: Callable[[str], list[list[str]]]
 def baseline(folder: Path, method: str, model: str, nodes: int, steps: int) -> AbstractContextManager[Contender]:
     """Start a program of baselines.py."""
     command = [sys.executable, "-Wignore", str(HERE / "baselines.py"), method, model, str(nodes), str(steps)]
-    ranks = range(nodes if method.startswith("ddp") else 1)
+    ranks = range(nodes if method == "ddp" else 1)
     return programs(folder, method, lambda path: [[*command, path, str(rank)] for rank in ranks])

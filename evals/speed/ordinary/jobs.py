@@ -53,13 +53,13 @@ def job_conf(job: Job, rounds: int) -> dict[str, Any]:
     }
 
 
-def measure(job: Job, kinds: tuple[str, ...] = ("plain", "tuned"), **changes: Any) -> dict[str, list[float]]:
+def measure(job: Job) -> dict[str, list[float]]:
     """Return the CPU seconds of each round of the loops and of kuiper, whose start-up and first round are left out."""
     global before_round
     import_torchvision()
     from evals.speed.ordinary import project
 
-    sets = getattr(project, job.dataset)()
+    sets, kinds = getattr(project, job.dataset)(), ("plain", "tuned")
     rounds = {kind: loops.fedavg(getattr(project, job.model)(), *sets, getattr(loops, kind)) for kind in kinds}
     seconds: dict[str, list[float]] = {kind: [] for kind in (*kinds, "kuiper")}
     began, following = 0.0, 1
@@ -79,7 +79,7 @@ def measure(job: Job, kinds: tuple[str, ...] = ("plain", "tuned"), **changes: An
         began, following = time.process_time(), step + 1
 
     before_round = take_turns
-    conf = job_conf(job, 10_000) | {"schedule": {"_target_": "turns.schedule"}} | changes
+    conf = job_conf(job, 10_000) | {"schedule": {"_target_": "turns.schedule"}}
     spec = {"job_name": "ordinary", "log_path": "logs", "allow": ["project", "turns"], "job_conf": conf}
     with (
         tempfile.TemporaryDirectory() as folder,

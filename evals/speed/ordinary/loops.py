@@ -7,12 +7,9 @@ import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.nn import functional
-from torch.optim.swa_utils import update_bn
 from torch.utils.data import default_collate
 
 CLIENTS, STEPS, BATCH, EVALUATION_BATCH, LR = 10, 5, 32, 128, 0.05
-REESTIMATION = 8, 250
-"""The number and size of the training batches from which BatchNorm statistics are re-estimated, as in kuiper."""
 Reader = Callable[[Tensor], Any]
 
 
@@ -42,9 +39,8 @@ def tuned(dataset: Any) -> Reader:
 
 
 @torch.no_grad()
-def evaluate(model: nn.Module, train: Any, test: Any, read: Reader, read_test: Reader) -> float:
-    """Re-estimate the statistics of any BatchNorm layers, and return the sum of the test batches' losses."""
-    update_bn(map(read, torch.randint(len(train), REESTIMATION)), model)
+def evaluate(model: nn.Module, test: Any, read_test: Reader) -> float:
+    """Return the sum of the test batches' losses."""
     model.eval()
     batches = map(read_test, torch.arange(len(test)).split(EVALUATION_BATCH))
     loss = sum(float(functional.cross_entropy(model(inputs), targets)) for inputs, targets in batches)
@@ -72,6 +68,6 @@ def fedavg(model: nn.Module, train: Any, test: Any, reader: Callable[[Any], Read
                 torch._foreach_copy_(parameters, first)
         with torch.no_grad():
             torch._foreach_copy_(parameters, total)
-        evaluate(model, train, test, read, read_test)
+        evaluate(model, test, read_test)
 
     return one_round

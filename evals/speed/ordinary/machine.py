@@ -1,8 +1,8 @@
-"""Wall time of a CNN or ResNet-20 with default settings, against a plain loop, Flower and all cores used fully.
+"""Wall time of a CNN with default settings, against a plain loop, Flower and all cores used fully.
 
-    python -m evals.speed.ordinary.machine [cnn | resnet] [--python PYTHON_WITH_FLOWER] [--turns N]
+    python -m evals.speed.ordinary.machine [--python PYTHON_WITH_FLOWER] [--turns N]
 
-It prints a table in Markdown. For the CNN, it adds the memory of a job with one process and with eight.
+It prints a table in Markdown, and the memory of a job with one process and with eight.
 """
 
 import argparse
@@ -19,49 +19,33 @@ from contextlib import suppress
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import psutil
 
-from evals.machine import measured_with
+from evals.machine import measured_with, versions_in
 from evals.speed.ordinary.jobs import Job, job_conf
 from kuiper.kinds.training import KEEP_MEMORY
 
 ROOT, CORES = Path(__file__).parents[3], len(os.sched_getaffinity(0))
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.endswith("_NUM_THREADS")}
 LARGE_DATA = {"synthetic": {"samples": 250_000, "features": 1000, "test_samples": 4000}}
-
-
-class Workload(NamedTuple):
-    """A job of which the last `timed` rounds count, and kuiper's variants of it by name."""
-
-    job: Job
-    rounds: int
-    timed: int
-    turns: int
-    variants: dict[str, dict[str, Any]]
-
-
+JOB, ROUNDS, TIMED = Job("Cnn", "mnist", 0), 12, 8
 ALONE = "kuiper, `pool: null`"
-CNN = {"kuiper": {}, "kuiper, with a `train_step`": {"train_step": "step"}, ALONE: {"pool": None}}
-RESNET = {"kuiper": {"model": {"cifar_resnet": {"depth": 20}}, "buffers": "reestimate"}}
-WORKLOADS = {
-    "cnn": Workload(Job("Cnn", "mnist", 0), rounds=12, timed=8, turns=2, variants=CNN),
-    "resnet": Workload(Job("resnet20", "cifar", 0), rounds=4, timed=3, turns=1, variants=RESNET),
-}
+VARIANTS = {"kuiper": {}, "kuiper, with a `train_step`": {"train_step": "step"}, ALONE: {"pool": None}}
 
 
-def per_round(ends: list[float], timed: int) -> float:
-    return statistics.median(later - earlier for earlier, later in pairwise(ends[-timed - 1 :]))
+def per_round(ends: list[float]) -> float:
+    return statistics.median(later - earlier for earlier, later in pairwise(ends[-TIMED - 1 :]))
 
 
-def program(name: str, python: str, kind: str, copies: int = 1) -> float:
+def program(python: str, kind: str, copies: int = 1) -> float:
     """Return the seconds per round of a program of rounds.py, divided among the copies that run at once."""
-    words = [python, "-m", "evals.speed.ordinary.rounds", name, kind, str(WORKLOADS[name].rounds)]
+    words = [python, "-m", "evals.speed.ordinary.rounds", kind, str(ROUNDS)]
     environment = ENVIRONMENT | {"PYTHONPATH": str(ROOT), **(KEEP_MEMORY if kind == "tuned" else {})}
     running = [subprocess.Popen(words, env=environment, stdout=subprocess.PIPE) for _ in range(copies)]
     ends = [json.loads(each.communicate()[0]) for each in running]
-    return statistics.mean(per_round(each, WORKLOADS[name].timed) for each in ends) / copies
+    return statistics.mean(map(per_round, ends)) / copies
 
 
 def submit(conf: dict[str, Any], watch: Callable[[Path], None] = lambda run_dir: None) -> list[dict[str, Any]]:
@@ -78,11 +62,11 @@ def submit(conf: dict[str, Any], watch: Callable[[Path], None] = lambda run_dir:
         return [json.loads(line) for line in (run_dir / "ps" / "metrics.jsonl").read_text().splitlines()]
 
 
-def ours(workload: Workload, serial: list[float], train_step: str = "", **changes: Any) -> float:
+def ours(serial: list[float], train_step: str = "", **changes: Any) -> float:
     """Return the seconds per round, and note the CPU time per round of the job's first process."""
-    events = submit(job_conf(workload.job._replace(train_step=train_step), workload.rounds) | changes)
-    serial.append(statistics.median([each["cpu"] for each in events if each["event"] == "step"][-workload.timed :]))
-    return per_round([each["time"] for each in events if each["event"] == "evaluation"], workload.timed)
+    events = submit(job_conf(JOB._replace(train_step=train_step), ROUNDS) | changes)
+    serial.append(statistics.median([each["cpu"] for each in events if each["event"] == "step"][-TIMED:]))
+    return per_round([each["time"] for each in events if each["event"] == "evaluation"])
 
 
 def memory(pool: int | None) -> float:
@@ -104,29 +88,26 @@ def memory(pool: int | None) -> float:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("workload", nargs="?", choices=WORKLOADS, default="cnn")
     parser.add_argument("--python", help="an interpreter that has Flower and kuiper; Flower is left out without it")
-    parser.add_argument("--turns", type=int)
-    arguments = parser.parse_args()
-    workload, other = WORKLOADS[arguments.workload], partial(program, arguments.workload)
-    variants, count = workload.variants, arguments.turns or workload.turns
-    serial: dict[str, list[float]] = {name: [] for name in variants}
-    contenders = {"Limit": partial(other, sys.executable, "tuned", CORES)}
-    contenders |= {name: partial(ours, workload, serial[name], **changes) for name, changes in variants.items()}
-    contenders["Plain loop"] = partial(other, sys.executable, "plain")
+    parser.add_argument("--turns", type=int, default=2)
+    arguments, setup = parser.parse_args(), measured_with("torchvision")
+    serial: dict[str, list[float]] = {name: [] for name in VARIANTS}
+    contenders = {"Limit": partial(program, sys.executable, "tuned", CORES)}
+    contenders |= {name: partial(ours, serial[name], **changes) for name, changes in VARIANTS.items()}
+    contenders["Plain loop"] = partial(program, sys.executable, "plain")
     if arguments.python:
-        contenders["Flower"] = partial(other, arguments.python, "flower")
-        contenders["Flower, one CPU per client"] = partial(other, arguments.python, "flower_one_cpu")
-    turns = [{name: measure() for name, measure in contenders.items()} for _ in range(count)]
+        setup += f" Flower ran with {versions_in(arguments.python, 'torch', 'flwr', 'ray')}."
+        contenders["Flower"] = partial(program, arguments.python, "flower")
+        contenders["Flower, one CPU per client"] = partial(program, arguments.python, "flower_one_cpu")
+    turns = [{name: measure() for name, measure in contenders.items()} for _ in range(arguments.turns)]
     seconds = {name: statistics.mean(turn[name] for turn in turns) for name in contenders}
-    alone = statistics.mean(serial[ALONE]) if ALONE in serial else CORES * seconds["Limit"]
-    print(f"{measured_with('torchvision')}\n\n| Program | Seconds per round | Ratio to the limit | Serial share |")
+    alone = statistics.mean(serial[ALONE])
+    print(f"{setup}\n\n| Program | Seconds per round | Ratio to the limit | Serial share |")
     print("|---|---|---|---|")
     for name, each in seconds.items():
         share = f"{statistics.mean(serial[name]) / alone:.0%}" if name in serial else ""
         print(f"| {name} | {each:.2f} | {each / seconds['Limit']:.2f} | {share} |")
-    if arguments.workload == "cnn":
-        print(f"\nGB in one process: {memory(None):.2f}; with eight workers: {memory(8):.2f}")
+    print(f"\nGB in one process: {memory(None):.2f}; with eight workers: {memory(8):.2f}")
 
 
 if __name__ == "__main__":

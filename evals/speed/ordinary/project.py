@@ -2,15 +2,13 @@
 
 import io
 import os
-from itertools import pairwise
 from pathlib import Path
 
 import numpy as np
 from PIL import Image
 from torch import Tensor, nn
 from torch.nn import functional
-from torchvision import datasets, models, transforms
-from torchvision.models.resnet import BasicBlock
+from torchvision import datasets, transforms
 
 DATA = Path(os.environ.get("KUIPER_DATA", "~/.cache/kuiper/data")).expanduser()
 JPEG = DATA / "CIFAR10" / "cifar10_jpeg.npz"
@@ -71,21 +69,3 @@ class Cifar(datasets.CIFAR10):
 def cifar() -> tuple[Cifar, Cifar]:
     """Return 5,000 training images with crops and flips, and 1,000 test images."""
     return Cifar("train", 5000, transforms.RandomCrop(32, 4), transforms.RandomHorizontalFlip()), Cifar("test", 1000)
-
-
-def small_cifar() -> tuple[Cifar, Cifar]:
-    return cifar()[0], Cifar("test", 32)
-
-
-def resnet18() -> nn.Module:
-    model = models.resnet18(num_classes=10, norm_layer=lambda channels: nn.GroupNorm(2, channels))
-    model.conv1, model.maxpool = nn.Conv2d(3, 64, 3, padding=1, bias=False), nn.Identity()
-    return model
-
-
-def resnet20() -> nn.Module:
-    layers = [nn.Conv2d(3, 16, 3, padding=1, bias=False), nn.BatchNorm2d(16), nn.ReLU(inplace=True)]
-    for inputs, outputs in pairwise([16] * 4 + [32] * 3 + [64] * 3):
-        shortcut = nn.Sequential(nn.Conv2d(inputs, outputs, 1, 2, bias=False), nn.BatchNorm2d(outputs))
-        layers.append(BasicBlock(inputs, outputs, outputs // inputs, shortcut if outputs > inputs else None))
-    return nn.Sequential(*layers, nn.AdaptiveAvgPool2d(1), nn.Flatten(), nn.Linear(64, 10))

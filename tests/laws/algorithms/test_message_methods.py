@@ -11,13 +11,13 @@ import torch
 from safetensors.torch import load_file
 from torch.utils._pytree import tree_leaves
 
-from evals.speed.large import clusters, fedkd
-from evals.speed.large.user_steps import BodyAndHead
 from examples.fedproto import fedproto
 from kuiper import random
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.results.caveats import caveats_in
+from tests.laws import clustering_server, fedkd
+from tests.laws.fedkd import BodyAndHead
 from tests.support.building import PartBuilder
 from tests.support.jobs import ROOT, events
 from tests.support.simulating import simulate
@@ -25,7 +25,7 @@ from tests.support.simulating import simulate
 CLIENTS, ROUNDS = 3, 3
 CONF = {"algorithm": {"local_only": {"clients_per_round": CLIENTS, "overcommit": 1, "local_steps": 1}}, "num_workers": CLIENTS, "rounds": ROUNDS,
         "dataset": {"_target_": "tests.laws.own_servers.images"}, "client_holdout": 0.1, "batch_size": 8, "self_check": False,
-        "model": {"_target_": "evals.speed.large.user_steps.BodyAndHead"}, "optimizer": {"sgd": {"lr": 0.05}}}
+        "model": {"_target_": "tests.laws.fedkd.BodyAndHead"}, "optimizer": {"sgd": {"lr": 0.05}}}
 
 
 def call(function, *args, **offered):
@@ -37,13 +37,12 @@ def payload(messages):
 
 
 @pytest.mark.quick(rows=1)
-@pytest.mark.parametrize("method", [fedproto, fedkd, clusters])
+@pytest.mark.parametrize("method", [fedproto, fedkd, clustering_server])
 def test_a_method_equals_its_plain_loop_and_its_bytes_are_those_of_its_tensors(method, tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "path", list(sys.path))
-    for folder in ("evals", "examples"):
-        (tmp_path / folder).symlink_to(ROOT / folder)
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
     functions = {"local_update": "client", "server_update": "server", "server_message": "message"}
-    simulate(tmp_path, CONF | {key: {"_target_": f"{method.__name__}.{name}"} for key, name in functions.items()}, allow=["evals", "examples", "tests.laws"])
+    simulate(tmp_path, CONF | {key: {"_target_": f"{method.__name__}.{name}"} for key, name in functions.items()}, allow=["examples", "tests.laws"])
     builder = PartBuilder(compose(load(tmp_path / "job.yml", simulate=True), True, "run"))
     batches = builder.learner().batches
     random.seed_torch(1, "initial weights")
@@ -61,4 +60,4 @@ def test_a_method_equals_its_plain_loop_and_its_bytes_are_those_of_its_tensors(m
         uploaded |= {payload(each.upload) for each in clients}
     expected = {name: each for node, model in enumerate(models) for name, each in model.state_dict(prefix=f"{node}/").items()}
     torch.testing.assert_close(load_file(tmp_path / "ps" / "private.safetensors"), expected)
-    assert step == ROUNDS and (len(uploaded) > 1 or method is clusters) and not caveats_in(tmp_path)
+    assert step == ROUNDS and (len(uploaded) > 1 or method is clustering_server) and not caveats_in(tmp_path)

@@ -6,6 +6,20 @@ import torch
 from torch import Tensor, nn
 from torch.nn import functional
 
+from kuiper.models.mnist_cnn import mnist_cnn
+
+
+class BodyAndHead(nn.Module):
+    """The MNIST CNN with its last layer apart, for methods that use representations."""
+
+    def __init__(self, shape: tuple[int, ...], classes: int) -> None:
+        super().__init__()
+        *body, head = mnist_cnn(shape, classes).children()
+        self.body, self.head = nn.Sequential(*body), head
+
+    def forward(self, x: Tensor) -> Tensor:
+        return self.head(self.body(x))
+
 
 def factors(change: Tensor, energy: float) -> Tensor | tuple[Tensor, Tensor]:
     """Return a matrix as two thin ones, and any other tensor as it is."""
