@@ -106,7 +106,9 @@ Each group is a key of `job_conf`. Set it to a name, as in `aggregator: median`,
 
 In the tables, n is the number of updates that reach the aggregator, d is their length, and f is the number of Byzantine
 updates to tolerate. [Aggregators and attacks](robustness.md#attacks) explains "acts on" and "attacks on".
-Parameters are shown with their defaults. The values of common parameters are listed below the group's table."""
+Parameters are shown with their defaults. A default may follow the authors' code or another library instead of the
+paper: that of `alie` is ByzFL's. Compare them with the paper that you reproduce.
+The values of common parameters are listed below the group's table."""
     index = ", ".join(f"[`{group}`](#{group})" for group in choice_tables.groups())
     tables = [f"## {group}\n\n{choices_table(group)}" for group in choice_tables.groups()]
     return "\n\n".join([GENERATED, head, index, *tables]) + "\n"
