@@ -11,11 +11,11 @@ import numpy as np
 import torch
 
 from kuiper import aggregation
-from kuiper.aggregation.kernels import encoding, layouts
+from kuiper.aggregation.kernels import layouts
 from kuiper.aggregation.kernels.differences import add_differences
 from kuiper.aggregation.sums import add_change, partial_sum
 from kuiper.attacks import optimal_alie
-from kuiper.compression import QSGD, RandomK, SignNorm, TopK
+from kuiper.compression import QSGD
 
 N, F, D = 10, 1, 1 << 16
 
@@ -36,11 +36,8 @@ def compile_kernels() -> None:
     add_change(weight, last, 1.0, torch.zeros(D, dtype=torch.float64))
     flat, edge = np.zeros(1, np.float32), np.zeros(1, np.int64)
     add_differences(flat, flat, flat, (1, 1, 1), 1, edge, edge, flat, flat[0], flat)
-    encoding.subtract(flat.copy(), flat)
-    encoding.mean(flat[None], flat.copy())
     node = np.arange(1)
-    for compressor in (TopK(), QSGD(), RandomK(), SignNorm()):
-        compressor.decode(compressor.encode(rows_nd[:1], node, 1), node, 1, D)
+    QSGD().decode(QSGD().encode(rows_nd[:1], node, 1), node, 1, D)
 
 
 def main() -> None:

@@ -7,7 +7,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper._base.memory.pieces import is_large
+from kuiper._base.memory.pieces import is_large, spans
 
 ERROR = "compression error"
 """Name of the errors in a worker's state."""
@@ -79,10 +79,11 @@ class Residual:
 
     def subtract(self, offset: int, received: Tensor) -> None:
         """Subtract a piece of the row as its receivers get it."""
-        from kuiper.aggregation.kernels import encoding
-
-        piece = self._row[offset : offset + len(received)]
-        self._squares += encoding.subtract(piece.numpy(), received.contiguous().numpy())
+        for span in spans(len(received), received):
+            piece = self._row[offset + span.start : offset + span.stop]
+            self._squares[0] += torch.linalg.vector_norm(piece, dtype=torch.float64).item() ** 2
+            piece.sub_(received[span])
+            self._squares[1] += torch.linalg.vector_norm(piece, dtype=torch.float64).item() ** 2
 
     def finish(self) -> None:
         """Discard an error that is longer than its row, or not finite."""

@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 
 import numpy as np
-import torch
 from torch import Tensor
 
 from kuiper._base.memory.pieces import Sink
+from kuiper.aggregation.sums import ordered_mean
 from kuiper.compression.base import Compressor
 from kuiper.compression.feedback import Residual
 
@@ -26,8 +26,6 @@ def mean_in_pieces(
         data: (m, b) on the CPU, the bytes of the `nodes` (m,).
         own: by node, rows (width,) as they were before encoding. They are overwritten with their errors.
     """
-    from kuiper.aggregation.kernels import encoding
-
     senders = nodes.tolist()
     residuals = {senders.index(node): Residual(row) for node, row in own.items()}
     streams = [compressor._pieces(row, node, step, width) for row, node in zip(data, senders, strict=True)]
@@ -35,9 +33,7 @@ def mean_in_pieces(
     for pieces in zip(*streams, strict=True):
         for index, residual in residuals.items():
             residual.subtract(offset, pieces[index])
-        mean = torch.empty_like(pieces[0])
-        encoding.mean(torch.stack(pieces).numpy(), mean.numpy())
-        sink(offset, mean)
-        offset += len(mean)
+        sink(offset, ordered_mean(pieces))
+        offset += len(pieces[0])
     for residual in residuals.values():
         residual.finish()

@@ -40,10 +40,8 @@ class RandomK(BatchedCompressor):
         return -(-width // max(kept(self.ratio, width), 1)) - 1.0 if width else 0.0
 
     def encode_row(self, row: np.ndarray, out: np.ndarray, node: int, step: int) -> None:
-        from kuiper.aggregation.kernels import encoding
-
         indices, sizes = self.drawn(len(row), node, step)
-        out.view(np.float32)[:] = row[indices] * sizes if encoding.all_finite(row.view(np.uint32)) else np.nan
+        out.view(np.float32)[:] = row[indices] * sizes if np.isfinite(row).all() else np.nan
 
     def decode_row(self, data: np.ndarray, out: np.ndarray, node: int, step: int) -> None:
         out[self.drawn(len(out), node, step)[0]] = data.view(np.float32)

@@ -76,27 +76,25 @@ class TopK(BatchedCompressor):
 def write_largest(bits: np.ndarray, out: np.ndarray) -> None:
     """Write the indices of the k largest magnitudes of a row, ascending, and their values; NaN is larger than all.
 
-    A threshold from a sample leaves few candidates after one pass over the row, and the k are chosen among them: the
+    A threshold from a sample leaves few candidates, and the k are chosen among them: the
     result does not depend on the sample, only the time does.
 
     Args:
         bits: (d,) uint32 of the row.
         out: (2, k) uint32, k <= d.
     """
-    from kuiper.aggregation.kernels import encoding
-
     if not (k := out.shape[1]):
         return
-    indices, found = encoding.candidates(bits, threshold(bits, k), 2 * k + _SAMPLE)
-    if len(indices) < k:
-        indices, found = encoding.candidates(bits, 1, len(bits))
-    if len(indices) < k:  # the others are 0, and the first k values have enough of those
-        zeros = np.flatnonzero(bits[:k] << 1 == 0)[: k - len(indices)]
-        out[0] = np.sort(np.concatenate([indices, zeros]))
-        out[1] = bits[out[0]]
-        return
-    rank = len(indices) - k
-    encoding.choose(indices, found, np.partition(found & encoding.MAGNITUDE, rank)[rank], out)
+    magnitudes = bits & MAGNITUDE
+    indices = np.flatnonzero(magnitudes >= threshold(bits, k))
+    if len(indices) < k:  # Values of 0 may be needed, and the first k values have enough of those.
+        indices = np.union1d(np.flatnonzero(magnitudes), np.arange(k))
+    found = magnitudes[indices]
+    cut = np.partition(found, -k)[-k]
+    chosen = found > cut
+    chosen[np.flatnonzero(found == cut)[: k - np.count_nonzero(chosen)]] = True
+    out[0] = indices[chosen]
+    out[1] = bits[out[0]]
 
 
 def threshold(bits: np.ndarray, k: int) -> int:

@@ -16,11 +16,10 @@ import torch
 
 from kuiper import aggregation
 from kuiper._base.memory import buffers
-from kuiper._base.memory.pieces import PIECE, is_large
+from kuiper._base.memory.pieces import PIECE
 from kuiper.aggregation.context import Context
 from kuiper.algorithms.base import Algorithm, Gather
 from kuiper.attacks.adversary import Adversary
-from kuiper.compression.feedback import Residual
 from kuiper.errors import KuiperError
 from kuiper.learner.user_code.short_data import succeeds_on_short_data
 from kuiper.link import Channel
@@ -79,8 +78,6 @@ def _random(count: int, width: int, device: torch.device) -> torch.Tensor:
 def _compress(channel: Channel, device: torch.device) -> None:
     node = np.arange(1)
     channel.decoded(channel.encoded(_random(1, channel.width, device), node, 1), node, 1, device)
-    if device.type == "cpu" and is_large(channel.width):
-        Residual(torch.zeros(1)).subtract(0, torch.zeros(1))
 
 
 def _aggregate(gather: Gather, adversary: Adversary, device: torch.device) -> None:

@@ -21,8 +21,6 @@ SEVERAL = 8 * LANES
 """Columns whose sums `add_rows` keeps in registers."""
 STREAMS = 8
 """Rows that are read side by side: a processor follows few streams, and more are read half as fast."""
-AHEAD = 512
-"""Columns ahead of the current one that are prefetched."""
 WEIGHTED, ON_GRID, SQUARED = range(3)
 _F64 = ir.DoubleType()
 
@@ -121,35 +119,3 @@ def _row_sum(of_squares: bool) -> Any:
         return total(builder, whole[0])
 
     return generate
-
-
-@intrinsic
-def reached(typing: Any, bits: Any, column: Any, threshold: Any) -> Any:
-    """Return a mask of WIDE bits, the lowest for bits[column]: values whose magnitude reaches a threshold.
-
-    Args:
-        bits: (d,) uint32, of float32.
-        threshold: uint32, the bits of a magnitude.
-    """
-    signature = types.uint64(bits, column, threshold)
-
-    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        source, i32 = Array(context, builder, signature.args[0], arguments[0]), ir.IntType(32)
-        for ahead in range(AHEAD, AHEAD + WIDE, 16):  # values of a cache line
-            prefetch(builder, source.address(None, builder.add(arguments[1], index(ahead))))
-        values, kind = source.load(None, arguments[1], WIDE), ir.VectorType(i32, WIDE)
-        magnitudes = builder.and_(values, ir.Constant(kind, [0x7FFFFFFF] * WIDE))
-        compared = builder.icmp_signed(">=", magnitudes, spread(builder, arguments[2], WIDE))
-        return builder.bitcast(compared, ir.IntType(WIDE))
-
-    return signature, generate
-
-
-@intrinsic
-def lowest_bit(typing: Any, mask: Any) -> Any:
-    """Return the index of the lowest bit that is set, of a uint64 that is not 0."""
-
-    def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        return builder.cttz(arguments[0], ir.Constant(ir.IntType(1), 1))
-
-    return types.int64(types.uint64), generate

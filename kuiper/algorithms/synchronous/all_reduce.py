@@ -61,12 +61,6 @@ class AllReduce(PeerAlgorithm):
         compressed = () if self.job.compressor is None or self._power else (self.gradient,)
         return (*compressed, self.report, self.snapshot)
 
-    def load_kernels(self, nodes: np.ndarray) -> None:
-        if self._compresses_in_place and not self._power:
-            from kuiper.aggregation.kernels import encoding
-
-            encoding.mean(np.zeros((1, 1), np.float32), np.zeros(1, np.float32))
-
     def observed(self, step: int) -> np.ndarray:
         return self.job.nodes[:1]
 
