@@ -11,6 +11,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
+from kuiper._base.memory.pieces import spans
 from kuiper.aggregation._finite import non_finite_rows
 from kuiper.aggregation.kernels import inner_products
 
@@ -157,9 +158,15 @@ def finite_means(rows_nd: Tensor) -> Tensor:
 
 
 def majorities(rows_nd: Tensor, left_out: Sequence[int], margin: int = 1) -> Tensor:
-    """Compute `kernels.majorities`."""
+    """Return the sign that most values of every column have, (d,) in the rows' dtype; also on a CPU.
+
+    Args:
+        left_out: rows that do not vote.
+        margin: votes by which a sign must lead, at least 1. The result is 0 where neither does.
+    """
     result_d = rows_nd.new_empty(rows_nd.shape[1])
-    for columns in blocks(*rows_nd.shape):
+    n, d = rows_nd.shape
+    for columns in spans(d, rows_nd, n) if rows_nd.is_cpu else blocks(n, d):
         signs_nw = rows_nd[:, columns].sign()
         if left_out:
             signs_nw.index_fill_(0, _indices(left_out, rows_nd), 0)

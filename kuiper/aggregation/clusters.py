@@ -7,7 +7,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper.aggregation import batched, kernels
+from kuiper.aggregation import batched
 from kuiper.aggregation._finite import infinitely_far
 from kuiper.aggregation.gram import Applied, GramView, Weights, by_coordinate, in_n_space, majority, of_view
 from kuiper.aggregation.nearest import trusted
@@ -150,7 +150,7 @@ def sign_majority(view: GramView, f: int, *, magnitude: float | None = 1.0) -> A
 def _vote(rows_nd: Tensor, f: int) -> Tensor:
     majority("sign_majority", len(rows_nd), f)
     far = infinitely_far("sign_majority", rows_nd, f)
-    return (kernels if rows_nd.is_cpu else batched).majorities(rows_nd, far)
+    return batched.majorities(rows_nd, far)
 
 
 def mean_of_clipped(norms: np.ndarray, most: float, chosen: np.ndarray) -> Weights:

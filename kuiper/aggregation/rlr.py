@@ -4,7 +4,7 @@ import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper.aggregation import batched, kernels
+from kuiper.aggregation import batched
 from kuiper.aggregation._bounds import require
 from kuiper.aggregation._finite import infinitely_far
 from kuiper.aggregation.gram import by_coordinate, combine
@@ -38,5 +38,5 @@ def rlr(rows_nd: Tensor, f: int, *, threshold: int | None = None) -> Tensor:
     mean_d = combine(rows_nd, weights_n[None], [weights_n.sum()])[0]
     if threshold <= 0:
         return mean_d
-    signs_d = (kernels if rows_nd.is_cpu else batched).majorities(rows_nd, far, threshold)
+    signs_d = batched.majorities(rows_nd, far, threshold)
     return torch.mul(mean_d, signs_d.abs_().mul_(2).sub_(1), out=mean_d)

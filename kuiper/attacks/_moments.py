@@ -31,9 +31,7 @@ def mean_and_deviation(honest_hd: Tensor) -> tuple[Tensor, Tensor]:
 
 def shifted(mean_d: Tensor, along_d: Tensor, factor: float, dtype: torch.dtype) -> Tensor:
     """Return mean + factor along, of vectors (d,) float64, in a dtype."""
-    if mean_d.is_cpu and dtype == torch.float32:
-        return kernels.shifted(mean_d, along_d, factor)
-    return (mean_d + factor * along_d).to(dtype)
+    return (factor * along_d).add_(mean_d).to(dtype)
 
 
 def _moments(honest_hd: Tensor, count: int) -> Tensor:

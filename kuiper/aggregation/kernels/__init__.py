@@ -6,13 +6,13 @@ on how many threads share the work (`torch.set_num_threads`) nor on how rows lie
 Dimension letters: n rows, d parameters, m vectors, p points, q chunks.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import numpy as np
 import torch
 from torch import Tensor
 
-from kuiper.aggregation.kernels.chunks import NATIVE, Part, chunk_size, parts, written
+from kuiper.aggregation.kernels.chunks import NATIVE, parts, written
 from kuiper.aggregation.kernels.inner_products import gram as gram
 from kuiper.aggregation.kernels.statistics import STATISTICS as STATISTICS
 from kuiper.aggregation.kernels.statistics import statistic as statistic
@@ -84,23 +84,6 @@ def finite_means(rows_nd: Tensor) -> Tensor:
     return (total_d / count_d.clamp_min(1)).to(rows_nd.dtype)
 
 
-def majorities(rows_nd: Tensor, left_out: Sequence[int], margin: int = 1) -> Tensor:
-    """The sign that most values of every column have, (d,) in the rows' dtype.
-
-    Args:
-        left_out: rows that do not vote.
-        margin: votes by which a sign must lead, at least 1. The result is 0 where neither does.
-    """
-    from kuiper.aggregation.kernels import compiled
-
-    mask_n = np.isin(np.arange(len(rows_nd)), left_out)
-    result = torch.empty(rows_nd.shape[1], dtype=rows_nd.dtype)
-    for part in parts(rows_nd):
-        with written(result, part) as out:
-            part.share(compiled.majorities, part.values, out, mask_n, int(margin))
-    return result
-
-
 def squared_norms(rows_nd: Tensor, centre_d: Tensor | None = None) -> np.ndarray:
     """Squared norms of every row less a centre, (n,) float64; not finite where a row is not, or overflows."""
     from kuiper.aggregation.kernels import compiled
@@ -152,16 +135,6 @@ def add_on_grid(rows_nd: Tensor, weights_n: np.ndarray, to_grid: float, total_d:
     from kuiper.aggregation.kernels import compiled
 
     compiled.add_on_grid(rows_nd.numpy(), weights_n, np.arange(len(rows_nd)), np.array([to_grid]), total_d.numpy())
-
-
-def shifted(point_d: Tensor, along_d: Tensor, factor: float) -> Tensor:
-    """Return point + factor along as float32 in one pass, of contiguous vectors (d,) float64."""
-    from kuiper.aggregation.kernels import compiled
-
-    result = torch.empty(len(point_d), dtype=torch.float32)
-    whole = Part(result.numpy(), slice(0, len(result)), 0, chunk_size(8), False)
-    whole.share(compiled.shifted, point_d.numpy(), along_d.numpy(), float(factor), whole.values)
-    return result
 
 
 def sampled_columns(first_d: Tensor, second_d: Tensor, count: int) -> tuple[np.ndarray, np.ndarray]:

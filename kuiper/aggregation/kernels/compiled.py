@@ -189,28 +189,6 @@ def _dots(chunk, start, stop, rows, vector, products):
 
 
 @njit(**OPTIONS)
-def majorities(threads, done, cut, *arguments):
-    share(_majorities, arguments, threads, done, cut)
-
-
-@njit(**ALLOCATES)
-def _majorities(chunk, start, stop, rows, out, left_out, margin):
-    """out[k] = the sign, -1, 0 or 1, that leads by `margin` among rows[:, k]; left_out: (n,) bool."""
-    votes = np.empty(BLOCK, np.int32)
-    for column in range(start, stop, BLOCK):
-        width = min(BLOCK, stop - column)
-        votes[:] = 0
-        for i in range(len(rows)):
-            if not left_out[i]:
-                row = rows[i, column : column + width]
-                for k in range(width):
-                    votes[k] += np.int32(row[k] > 0) - np.int32(row[k] < 0)
-        result = out[column : column + width]
-        for k in range(width):
-            result[k] = np.int32(votes[k] >= margin) - np.int32(votes[k] <= -margin)
-
-
-@njit(**OPTIONS)
 def moments(threads, done, cut, *arguments):
     share(_moments, arguments, threads, done, cut)
 
@@ -238,19 +216,6 @@ def _moments(chunk, start, stop, rows, ones, used, out):
             add_rows(SQUARED, rows, column, ones, used, means, sums)
             for k in range(len(sums)):
                 sums[k] = np.sqrt(sums[k] / max(len(rows) - 1, 1))
-
-
-@njit(**OPTIONS)
-def shifted(threads, done, cut, *arguments):
-    share(_shifted, arguments, threads, done, cut)
-
-
-@njit(**INNER)
-def _shifted(chunk, start, stop, point, along, factor, out):
-    """out[k] = point[k] + factor along[k], computed in float64."""
-    point, along, out = point[start:stop], along[start:stop], out[start:stop]
-    for k in range(len(out)):
-        out[k] = point[k] + factor * along[k]
 
 
 @njit(**{**OPTIONS, "_nrt": True})
