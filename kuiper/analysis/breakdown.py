@@ -113,7 +113,7 @@ class Breakdown:
     @property
     def caption(self) -> str:
         """The title and the details, and how values were tuned."""
-        return " ".join([f"{self.title}.", self.details, *selection_notes(self.runs)[:1]])
+        return " ".join([f"{self.title}.", self.details, *map(str, selection_notes(self.runs)[:1])])
 
     def lines(self, made: Table) -> dict[str, dict[str, list[tuple[float, Entry]]]]:
         """Return the positions and entries of each line, by the title of its panel and by its name."""

@@ -48,11 +48,11 @@ class Budget:
         spent = run.along(self.x)[self._last(run)]
         return 0.0 if math.isclose(spent, self.amount) else max(0.0, self.amount - spent)
 
-    def notes(self, runs: Sequence[Run]) -> list[str]:
+    def notes(self, runs: Sequence[Run]) -> list[Note]:
         """Return notes on the runs that have no evaluation near the budget."""
-        notes: list[str] = []
+        notes: list[Note] = []
         if any(map(self._is_inherited, runs)):
-            notes.append("A fork has no score at a budget that its parent had already spent.")
+            notes.append(Note("other", "A fork has no score at a budget that its parent had already spent."))
         if sparse := sum(self._is_sparse(run) for run in runs if run.has_settings):
             amount = f"{self.amount:.12g}"
             setting = f"{KEYS[self.x]}: [{amount}]" if self.x in KEYS else f"eval_interval: {amount}"

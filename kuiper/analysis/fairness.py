@@ -96,7 +96,7 @@ def _pairs(column: Sequence[Measured], governing: Sequence[str]) -> Iterator[tup
 
 
 def _note(
-    code: str, columns: Sequence[Sequence[Measured]], governing: Sequence[str], describe: Callable[..., str]
+    code: str, columns: Sequence[Sequence[Measured]], governing: Sequence[str], describe: Callable[..., Note | str]
 ) -> list[Note]:
     """Return a note that describes the first pair of methods that differ, and names the others."""
     found = [(text, *pair) for column in columns for pair in _pairs(column, governing) if (text := describe(*pair))]
@@ -152,7 +152,7 @@ def _unequal_work(base: Measured, other: Measured) -> str:
     return "steps" if are_unequal(*steps) and not is_by_size else ""
 
 
-def _work(base: Measured, other: Measured) -> str:
+def _work(base: Measured, other: Measured) -> Note | str:
     plans = [planned_work(run.conf) for run in (base, other)]
     is_meant = plans[0] != plans[1] and is_written(base.config, plans[0][0]) and is_written(other.config, plans[1][0])
     if is_meant or not (measure := _unequal_work(base, other)):
@@ -182,7 +182,7 @@ def _work(base: Measured, other: Measured) -> str:
     return Note("different work", text, advice=f"For equal work, {', or '.join(remedies)}." if remedies else "")
 
 
-def _optimizer(base: Measured, other: Measured) -> str:
+def _optimizer(base: Measured, other: Measured) -> Note | str:
     of_lightning = any("configure_optimizers" in run.values("optimizer") for run in (base, other))
 
     def governing(run: Measured, name: str) -> Any:
@@ -243,7 +243,7 @@ def _is_on_axis(run: Measured, value: Any) -> bool:
     return show(value) in map(show, given)
 
 
-def _weights(base: Measured, other: Measured, runs: Sequence[Measured]) -> str:
+def _weights(base: Measured, other: Measured, runs: Sequence[Measured]) -> Note | str:
     pair, key = (base, other), "algorithm.weighting"
     used = [run.conditions["weighting"] for run in pair]
     matters = all(key in run.settings and run.settings[key].matters for run in pair)
@@ -257,7 +257,7 @@ def _weights(base: Measured, other: Measured, runs: Sequence[Measured]) -> str:
     return Note("different weighting", fact, advice=f"For equal weights, write {line}.")
 
 
-def _utility(base: Measured, other: Measured) -> str:
+def _utility(base: Measured, other: Measured) -> Note | str:
     by_sample, by_mean = sorted((base, other), key=lambda run: run.conditions["utility"] == "mean loss")
     if (by_sample.conditions["utility"], by_mean.conditions["utility"]) != ("loss of each sample", "mean loss"):
         return ""

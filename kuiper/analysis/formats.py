@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from itertools import groupby, zip_longest
 from typing import Any
 
-from kuiper.results.notes import facts_and_advice
+from kuiper.results.notes import Note, facts_and_advice
 
 _GREEK = (
     "alpha beta gamma delta varepsilon zeta eta theta iota kappa lambda mu nu xi pi rho sigma tau upsilon varphi chi "
@@ -93,7 +93,7 @@ class Grid:
     header: Sequence[str]
     rows: Sequence[Row]
     caption: str
-    notes: Sequence[str] = ()
+    notes: Sequence[Note] = ()
     keys: int = 1
     above: Sequence[str] = ()
     listing: Grid | None = None
@@ -128,7 +128,7 @@ def markdown(grid: Grid) -> str:
         return "\n".join(markdown(part).lstrip("\n") for part in grid.stacked)
     rows = [[markdown_text(*entry) for entry in row] for row in grid.rows]
     cells = [[markdown_text(name) for name in grid.flat_header], *rows]
-    caption, notes = markdown_text(grid.caption), [markdown_text(note) for note in grid.notes]
+    caption, notes = markdown_text(grid.caption), [markdown_text(str(note)) for note in grid.notes]
     widths = [max(3, *(len(row[index]) for row in cells)) for index in range(len(grid.header))]
     lines = [
         "| " + " | ".join(text.ljust(width) for text, width in zip(row, widths, strict=True)) + " |" for row in cells
@@ -150,7 +150,7 @@ def latex(grid: Grid, label: str = "") -> str:
     return "\n".join([r"% Needs \usepackage{booktabs} and \usepackage{graphicx}.", *lines]) + "\n"
 
 
-def latex_notes(notes: Sequence[str]) -> tuple[list[str], list[str]]:
+def latex_notes(notes: Sequence[Note]) -> tuple[list[str], list[str]]:
     """Return the facts of some notes, which are typeset, and their advice as lines of comments."""
     facts, advice = facts_and_advice(notes)
     return facts, [f"% {' '.join(each.split())}" for each in advice]

@@ -51,7 +51,7 @@ def load(
     runs = load_chosen(names_or_paths, include_degraded, axes=axes, values=values)
     for note in notes_on(runs):
         if note.level == WARNING:
-            warnings.warn(note, CaveatWarning, stacklevel=2)
+            warnings.warn(str(note), CaveatWarning, stacklevel=2)
     return runs
 
 

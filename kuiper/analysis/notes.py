@@ -124,7 +124,7 @@ def merged(notes: Iterable[Note]) -> list[Note]:
     """Return the notes without repeats. Those with one statement about several methods become one."""
     found: dict[str, Note] = {}
     for note in notes:
-        key = note.statement if isinstance(note, MethodsNote) else note
+        key = note.statement if isinstance(note, MethodsNote) else str(note)
         if isinstance(first := found.setdefault(key, note), MethodsNote) and isinstance(note, MethodsNote):
             parts = [*first.parts, *(part for part in note.parts if part not in first.parts)]
             found[key] = MethodsNote.of(note.code, key, parts, first.advice or note.advice)

@@ -10,7 +10,7 @@ from kuiper.analysis.clocks import TIMES, time_marks
 from kuiper.analysis.runs import Run, X
 from kuiper.errors import UsageError
 from kuiper.results.early_end import is_paused
-from kuiper.results.notes import Note
+from kuiper.results.notes import Note, as_note
 from kuiper.results.seeds import (
     DEGRADED,
     UNMEASURED,
@@ -108,9 +108,9 @@ class Target:
         """Return True if `stop_at` or `patience` ended a run before it reached the target."""
         return run.has_ended_early and self.cost(run, X.ROUND) == UNREACHED
 
-    def notes(self, runs: Sequence[Run]) -> list[str]:
+    def notes(self, runs: Sequence[Run]) -> list[Note]:
         """Return the notes for a table of these runs' costs."""
-        notes: list[str] = []
+        notes: list[Note | str] = []
         if any(self.of(run).is_default for run in runs):
             notes.append(Note("other", DEFAULT_TARGET, advice="Set another with --target."))
         if any(map(self.is_reached_unseen, runs)):
@@ -125,7 +125,7 @@ class Target:
                 f"{extra} of {len(runs)} runs reached the target at an extra evaluation for eval_at_time or "
                 f"eval_at_bytes. Other runs may not have been evaluated at that {runs[0].unit}."
             )
-        return [*notes, *self.interval_notes(runs)]
+        return [*map(as_note, notes), *self.interval_notes(runs)]
 
     def interval_notes(self, runs: Sequence[Run]) -> list[Note]:
         """Return a note if a run may have reached the target long before the evaluation that shows it."""

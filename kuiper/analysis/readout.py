@@ -17,7 +17,7 @@ from kuiper.analysis.runs import Run, X
 from kuiper.analysis.study import Runs, step_events
 from kuiper.errors import UsageError
 from kuiper.files.numerals import parse_bytes
-from kuiper.results.notes import first_few
+from kuiper.results.notes import Note, first_few
 from kuiper.results.seeds import UNMEASURED
 from kuiper.spec.validation import seconds
 
@@ -36,7 +36,7 @@ class Readout:
 
     runs: Runs
     text: str
-    notes: Sequence[str] = ()
+    notes: Sequence[Note | str] = ()
     budget: Budget | None = None
     unspent: Mapping[Hashable, float] = field(default_factory=dict)
 
@@ -63,7 +63,7 @@ def read_at(runs: Runs, metric: str, at: str | Budget) -> Readout:
     if isinstance(at, Budget):
         return _within(runs, metric, at)
     measured = [(run, curve) for run in runs if is_counted(curve := _curve(run, metric))]
-    complete, curves, notes = [run for run, _ in measured], [curve for _, curve in measured], list[str]()
+    complete, curves, notes = [run for run, _ in measured], [curve for _, curve in measured], list[Note | str]()
     if at == BEST:
         chosen = [_best(run, run.score, curve) for run, curve in measured]
         text = (
@@ -113,9 +113,9 @@ def _within(runs: Runs, metric: str, budget: Budget) -> Readout:
     return Readout(runs.having(read, runs.gaps), text, budget.notes(complete), budget, unspent)
 
 
-def _describe_windows(windows: Sequence[tuple[int, int]], count: int, unit: str) -> tuple[str, list[str]]:
+def _describe_windows(windows: Sequence[tuple[int, int]], count: int, unit: str) -> tuple[str, list[Note | str]]:
     """Return the caption's sentence and the notes for `last:K`, given the first and last steps that were averaged."""
-    spans, notes = first_few([f"{first} to {last}" for first, last in windows]), []
+    spans, notes = first_few([f"{first} to {last}" for first, last in windows]), list[Note | str]()
     share = max(((last - first) / last for first, last in windows), default=0.0)
     if share > LONG_WINDOW:
         notes.append(

@@ -70,13 +70,13 @@ class Runs(Sequence[Run]):
         cells: Sequence[Cell],
         tune: Mapping[str, Any] | None = None,
         gaps: Sequence[Cell] = (),
-        notes: Sequence[str] = (),
+        notes: Sequence[Note] = (),
         axes: Mapping[str, Sequence[str]] | None = None,
     ) -> None:
         self._runs, self._cells = tuple(runs), {run.key: cell for run, cell in zip(runs, cells, strict=True)}
         self.tune, self.gaps = tune, tuple(gaps)
         # `collect` derives the notes that name runs again, from the runs that are shown.
-        self._given_notes = tuple(note for note in map(as_note, notes) if not note.runs)
+        self._given_notes = tuple(note for note in notes if not note.runs)
         self.study_name = "all runs"
         self.tuning: Tuning | None = None
         self.goal: Goal | None = None
@@ -112,7 +112,7 @@ class Runs(Sequence[Run]):
         return f"<{len(self)} run{'' if len(self) == 1 else 's'}{degraded}{caveats}{'; ' if axes else ''}{axes}>"
 
     @property
-    def notes(self) -> tuple[str, ...]:
+    def notes(self) -> tuple[Note, ...]:
         """Sentences that qualify the scores, times or bytes of these runs."""
         return tuple(notes_on(self))
 
@@ -189,7 +189,7 @@ class Runs(Sequence[Run]):
         kept.skipped = [*filter(fits, self.skipped)]
         return kept
 
-    def having(self, runs: Sequence[Run], gaps: Sequence[Cell] = (), notes: Sequence[str] = ()) -> Runs:
+    def having(self, runs: Sequence[Run], gaps: Sequence[Cell] = (), notes: Sequence[Note] = ()) -> Runs:
         """Return some of these runs with their cells, the tuning and the notes; `notes` are added."""
         some = Runs(runs, [self.cell(run) for run in runs], self.tune, gaps, [*self._given_notes, *notes], self.axes)
         some.tuned_per, some.chosen_axes = self.tuned_per, self.chosen_axes

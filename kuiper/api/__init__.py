@@ -19,6 +19,7 @@ from kuiper.cluster.runs.submits import record_submit
 from kuiper.cluster.runs.watch import observe
 from kuiper.display.output import note
 from kuiper.errors import JobFailed, NotEnded
+from kuiper.results.notes import Note
 from kuiper.results.wandb_trial import Trial
 
 if TYPE_CHECKING:
@@ -124,10 +125,10 @@ class Submitted:
         return load(self.name)
 
 
-def _warn(line: str, host: str = "") -> None:
+def _warn(line: str | Note, host: str = "") -> None:
     """Print a line of progress if it is a warning or a note."""
 
-    if line.startswith(("warning", "note")):
+    if str(line).startswith(("warning", "note")):
         note(line)
 
 

@@ -102,7 +102,7 @@ def write_artifact(
         files |= _study_files(specs.name, study, specs.runs, aliases)
         if setup and any(job.kind.has_settings for job in ordered[key]):
             files[f"setup/{specs.name}.md"] = setup(key, aliases.labels).encode()
-        sources.warnings.update(omitted_notes(key, named[key]))
+        sources.warnings.update(map(str, omitted_notes(key, named[key])))
         sources.older.update(unsubmitted_files(specs.name, ordered[key][0]))
     files = {sources.from_top(name): content for name, content in (files | sources.files).items()}
     digests = {name: artifact_manifest.digest(name, files[name]) for name in sorted(files)}
@@ -129,14 +129,14 @@ def _final_statuses(key: str, jobs: Sequence[Job]) -> Sequence[JobStatus]:
 
 def _outdated(runs: Sequence[RunRecords], sources: Sources, published: Sequence[str]) -> list[str]:
     """Return warnings about the code, names and data that have changed since the runs."""
-    warnings: list[str] = [*stale_notes(run.job.run_dir for run in runs)]
+    warnings = [str(note) for note in stale_notes(run.job.run_dir for run in runs)]
     if older := ", ".join(sorted(sources.older)):
         warnings = [" ".join([*warnings, f"The archive holds an older text in {older}. Submit again for today's."])]
     deleted = {name: run.folder for run in runs for name in deleted_names(run, published)}
     warnings += [f"{folder} still has {name!r}, which you deleted from its spec" for name, folder in deleted.items()]
     edits, included = Edits(), {Path(name).name for name in sources.files}  # `Sources` has warned of these.
     data = {run.job.run_dir: set(edits.data(run.job.run_dir, run.resolved)) - included for run in runs}
-    return [*warnings, *changed_since("data changed", "Data", data)]
+    return [*warnings, *map(str, changed_since("data changed", "Data", data))]
 
 
 def _study_files(name: str, study: studies.StudyRecord | None, runs: Sequence[RunRecords], aliases: Aliases) -> Files:

@@ -31,6 +31,7 @@ from kuiper.display.output import console, exit_code_after, job_json, note, prin
 from kuiper.display.wrapping import say
 from kuiper.errors import UsageError
 from kuiper.results.early_end import is_held
+from kuiper.results.notes import Note
 
 if TYPE_CHECKING:
     from kuiper.cli.reused import Remaining
@@ -150,7 +151,7 @@ def _start(
     spec = work.spec
     with guarded(spec, trial), cancelled_by_signals(), progress(hidden=quiet or as_json, brief=follow) as display:
 
-        def shown(line: str, host: str = "") -> None:
+        def shown(line: str | Note, host: str = "") -> None:
             if host or quiet or as_json or told.new([line]):  # What is hidden does not count as told.
                 display(line, host)
 

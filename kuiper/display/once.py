@@ -22,12 +22,12 @@ def once_each(facts: Iterable[tuple[str, str | None]], separator: str = ": ") ->
 class Told(set[Hashable]):
     """The topics that a command has shown. A note has its `topic`, and any other line is its own."""
 
-    def new(self, lines: Iterable[str]) -> list[str]:
+    def new(self, lines: Iterable[str | Note]) -> list[str]:
         """Return the lines whose topics were not shown yet, and count them as shown."""
         found = []
         for line in lines:
             topic = line.topic if isinstance(line, Note) else line
             if topic not in self:
                 self.add(topic)
-                found.append(line)
+                found.append(str(line))
         return found

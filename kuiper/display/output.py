@@ -16,6 +16,7 @@ from kuiper.display.called import all_as_called
 from kuiper.display.wrapping import wrapped
 from kuiper.results.degraded import degraded_text
 from kuiper.results.early_end import early_end_text
+from kuiper.results.notes import Note
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -70,10 +71,10 @@ def console(stderr: bool = False, quiet: bool = False) -> Console:
     return made
 
 
-def note(*lines: str) -> None:
+def note(*lines: str | Note) -> None:
     """Tell the user something beside the result."""
     try:
-        text = "".join(wrapped(line, sys.stderr) + "\n" for line in lines)
+        text = "".join(wrapped(str(line), sys.stderr) + "\n" for line in lines)
         sys.stderr.write(text)  # at once: several threads may write
         sys.stderr.flush()
     except BrokenPipeError:  # A reader that has left, as in `submit 2>&1 | head`, must not cancel the command.

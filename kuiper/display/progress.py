@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from kuiper.cluster.progress import Progress, silent
 from kuiper.display.output import LINE_INTERVAL, console, note
+from kuiper.results.notes import Note
 
 if TYPE_CHECKING:
     from rich.console import Console, ConsoleOptions, RenderResult
@@ -44,9 +45,9 @@ def _occasional(show: Progress) -> Iterator[Progress]:
     latest: list[str] = []
     ended = threading.Event()
 
-    def hold(line: str, host: str = "") -> None:
+    def hold(line: str | Note, host: str = "") -> None:
         if host:
-            latest[:] = line, host
+            latest[:] = str(line), host
         else:
             show(line)
 
@@ -68,7 +69,7 @@ class Lines:
     def __init__(self) -> None:
         self._start = time.monotonic()
 
-    def __call__(self, line: str, host: str = "") -> None:
+    def __call__(self, line: str | Note, host: str = "") -> None:
         note(f"{time.monotonic() - self._start:6.1f} s  {host}{': ' if host else ''}{line}")
 
 
@@ -83,12 +84,12 @@ class Hosts:
         self._display = display
         self._steps: dict[str, tuple[float, str]] = {}
 
-    def __call__(self, line: str, host: str = "") -> None:
+    def __call__(self, line: str | Note, host: str = "") -> None:
         from kuiper.display.fitted_table import Wrapped
 
         elapsed = time.monotonic() - self._start
         if host:
-            self._steps[host] = elapsed, line
+            self._steps[host] = elapsed, str(line)
         else:
             self._display.print(Wrapped(f"{elapsed:6.1f} s  {line}"))
 

@@ -2,8 +2,9 @@
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import NamedTuple
 
 from kuiper.results.caveats import LABELS, WORK_ESTIMATED
 
@@ -79,46 +80,42 @@ def kind_of(code: str) -> Kind:
     return KINDS.get(code, Kind(level=WARNING))
 
 
-class Note(str):
-    """A sentence about results. It is a string, as in the released `Runs.notes` and `Table.notes`.
+@dataclass(unsafe_hash=True)
+class Note:
+    """A statement about results. `str(note)` is its text, and notes with the same fact and advice are equal.
 
     Attributes:
         code: a key of `KINDS`.
+        fact: the first part of the text, for the reader of a paper.
         runs: the directories of the runs that it was derived from; empty if it explains a selection or a table.
-        fact: the first part of the string, for the reader of a paper.
         advice: the rest, for its author. It may continue a fact that ends with a colon or a semicolon.
         topic: equal for notes that say the same in other words. It is the code, and `about` or else the fact.
     """
 
-    code: str
-    runs: tuple[Path, ...]
-    affects: Set[str]
-    level: str
+    code: str = field(compare=False)
     fact: str
-    advice: str
-    topic: tuple[str, str]
+    runs: Iterable[Path] = field(default=(), compare=False, repr=False)
+    advice: str = field(default="", kw_only=True)
+    about: str = field(default="", compare=False, repr=False, kw_only=True)
 
-    def __new__(cls, code: str, fact: str, runs: Iterable[Path] = (), *, advice: str = "", about: str = "") -> Self:
-        note = super().__new__(cls, f"{fact} {advice}" if advice else fact)
-        note.fact, note.advice = fact, advice
-        note.code, note.runs = code, tuple(runs)
-        note.topic = code, about or fact
-        note.affects, note.level = kind_of(code)
-        return note
+    def __post_init__(self) -> None:
+        self.runs = tuple(self.runs)
+        self.topic = self.code, self.about or self.fact
+        self.affects, self.level = kind_of(self.code)
 
-    def __getnewargs__(self) -> tuple[str, str]:  # type: ignore[override]
-        return self.code, str(self)
+    def __str__(self) -> str:
+        return f"{self.fact} {self.advice}" if self.advice else self.fact
 
 
-def as_note(text: str) -> Note:
+def as_note(text: Note | str) -> Note:
     """Give a plain string a code, and return a note unchanged."""
     return text if isinstance(text, Note) else Note("other", text)
 
 
-def facts_and_advice(notes: Iterable[str]) -> tuple[list[str], list[str]]:
+def facts_and_advice(notes: Iterable[Note]) -> tuple[list[str], list[str]]:
     """Split notes into the sentences that a paper prints and those that only its author sees."""
     facts, advice = [], []
-    for note in map(as_note, notes):
+    for note in notes:
         if note.level == ADVICE:
             advice.append(str(note))
         elif note.fact.endswith((":", ";")):

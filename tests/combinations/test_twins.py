@@ -111,7 +111,7 @@ TWINS = {
 
 
 def lines_in(texts):
-    return sorted(line for text in texts for line in re.findall(r"write `?([^`]+)`? in job_conf", text))
+    return sorted(line for text in texts for line in re.findall(r"write `?([^`]+)`? in job_conf", str(text)))
 
 
 def compare(twin, folder, pasted=()):

@@ -28,7 +28,7 @@ def test_a_stored_search_has_the_choice_and_the_score_that_its_release_printed(n
 
 
 def test_the_next_submit_ignores_the_attack_that_chose_by_noise(home):
-    assert any("Submit the study again" in note for note in kuiper.load("race").notes)
+    assert any("Submit the study again" in str(note) for note in kuiper.load("race").notes)
     for run_dir in home.glob("logs/race/*/*"):
         if not (run_dir / "ps/training_perf").exists():  # A held run needs the code snapshot.
             shutil.rmtree(run_dir)

@@ -180,4 +180,4 @@ def test_scripts_share_after_the_first_has_ended_and_their_times_are_not_ranked(
     runs = kuiper.load(str(card.folder / "logs/job"))
     times, scores = kuiper.table(runs, value="clock"), kuiper.table(runs)
     assert any(entry.best for entry in times.cells.values()) != shares and any(entry.best for entry in scores.cells.values())
-    assert ("shared GPU" in str(times), "study.parallel: 1" in " ".join(times.notes), "shared GPU" in str(scores)) == (shares, shares, False)
+    assert ("shared GPU" in str(times), "study.parallel: 1" in " ".join(map(str, times.notes)), "shared GPU" in str(scores)) == (shares, shares, False)

@@ -17,7 +17,7 @@ def warnings_of_check(path: Path, *overrides: str) -> list[str]:
     lines: list[str] = []
     with warnings_to(lines.append):
         spec = load(path, list(overrides), simulate=True)
-        composed(spec, True, lambda line, host="": lines.append(line))
+        composed(spec, True, lambda line, host="": lines.append(str(line)))
     return [line for line in (*spec.notes, *lines) if line.startswith("warning")]
 
 

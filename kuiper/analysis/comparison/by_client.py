@@ -15,6 +15,7 @@ from kuiper.analysis.readout import LAST
 from kuiper.analysis.runs import Run
 from kuiper.analysis.study import Runs, scores_by_client
 from kuiper.errors import UsageError
+from kuiper.results.notes import Note
 from kuiper.results.seeds import UNMEASURED
 
 CLIENT = "client"
@@ -61,7 +62,8 @@ def with_clients(mean: Table, runs: Runs, request: Request) -> Table:
     columns = [*map(str, clients), last]
     arrangement = replace(mean.arrangement, columns=CLIENT, column_parts={column: (column,) for column in columns})
     is_natural = any(run.config["conf"].get("partition", {}).get("_by_client_") for run in runs)
-    notes = [*mean.notes, *["Clients are numbered from 0, in the order of their ids in the data."] * is_natural]
+    numbering = Note("other", "Clients are numbered from 0, in the order of their ids in the data.")
+    notes = [*mean.notes, numbering] if is_natural else mean.notes
     return replace(mean, columns=CLIENT, column_values=columns, cells=cells, arrangement=arrangement, notes=notes)
 
 

@@ -17,15 +17,15 @@ from kuiper.analysis.outcomes import TARGET_LOST, TOLERANCE
 from kuiper.analysis.readout import LAST, Readout
 from kuiper.analysis.scored_models import model_notes
 from kuiper.analysis.study import Runs, notes_on
-from kuiper.results.notes import Note, first_few
+from kuiper.results.notes import Note, as_note, first_few
 from kuiper.spec.job_conf import LENGTHS
 
 
 def explain(
     runs: Runs, request: Request, arrangement: Arrangement, measurement: Measurement, ranking: Ranking
-) -> list[str]:
+) -> list[Note]:
     """Return the notes that a reader of the table needs, in the order of the steps that they explain."""
-    return [
+    notes: list[Note | str] = [
         *merged(_on_runs(runs, measurement)),
         *_on_seeds(runs, arrangement, measurement),
         *_on_lengths(runs, arrangement),
@@ -37,6 +37,7 @@ def explain(
         *["Entries with different targets are not compared."] * bool(measurement.mixed_columns),
         *_on_ranking(arrangement, ranking),
     ]
+    return [as_note(each) for each in notes]
 
 
 def _on_lengths(runs: Runs, arrangement: Arrangement) -> Iterator[str]:
@@ -73,7 +74,7 @@ def _on_seeds(runs: Runs, arrangement: Arrangement, measurement: Measurement) ->
         yield "Degraded runs lost nodes and are left out of the means."
 
 
-def _on_early_ends(runs: Runs, request: Request, measurement: Measurement) -> Iterator[str]:
+def _on_early_ends(runs: Runs, request: Request, measurement: Measurement) -> Iterator[Note | str]:
     reads_last = request.at == LAST or measurement.readout.budget
     if measurement.target:
         yield from measurement.target.notes(runs)
@@ -92,7 +93,7 @@ def _on_score(runs: Runs, measurement: Measurement) -> Iterator[str]:
         yield f"It is not known whether a higher {score.name} is better; this table assumes so."
 
 
-def _on_budget(arrangement: Arrangement, measurement: Measurement) -> Iterator[str]:
+def _on_budget(arrangement: Arrangement, measurement: Measurement) -> Iterator[Note | str]:
     budget = measurement.readout.budget
     if budget is None:
         return
@@ -122,7 +123,7 @@ def _on_unspent(arrangement: Arrangement, readout: Readout, budget: Budget) -> I
         yield f"The scores were measured before the budget was spent, by up to {largest_first(gaps, budget.text)}."
 
 
-def _on_ranking(arrangement: Arrangement, ranking: Ranking) -> Iterator[str]:
+def _on_ranking(arrangement: Arrangement, ranking: Ranking) -> Iterator[Note | str]:
     lacks_speedup = any(entry.mean is not None and entry.speedup is None for entry in ranking.entries.values())
     if arrangement.baseline and lacks_speedup:
         yield "There is no speed-up without a baseline value, at zero cost, across clocks, or between two bounds."

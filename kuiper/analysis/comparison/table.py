@@ -22,6 +22,7 @@ from kuiper.analysis.outcomes import COSTS, Target
 from kuiper.analysis.readout import LAST
 from kuiper.analysis.units import Unit
 from kuiper.results.caveats import counted_labels
+from kuiper.results.notes import Note
 from kuiper.results.phases import PHASE_TIMES
 
 if TYPE_CHECKING:
@@ -38,7 +39,7 @@ class Table:
         value: name of the score.
         score: its label, unit and direction.
         cells: entry at (row value, column value); absent where the comparison has none.
-        notes: sentences that belong to the numbers.
+        notes: statements that belong to the numbers. `str(note)` is the text of one.
         worst_over: the axis along which the worst counts; None without one.
     """
 
@@ -49,7 +50,7 @@ class Table:
     value: str
     score: Score
     cells: dict[tuple[str, str], Entry] = field(default_factory=dict)
-    notes: list[str] = field(default_factory=list)
+    notes: list[Note] = field(default_factory=list)
     worst_over: str | None = None
     _: KW_ONLY
     arrangement: Arrangement = field(default_factory=Arrangement)

@@ -36,7 +36,7 @@ from kuiper.analysis.targets import target_of
 from kuiper.analysis.tuning import choose
 from kuiper.errors import UsageError
 from kuiper.results.display_names import ABSENT
-from kuiper.results.notes import REMARK
+from kuiper.results.notes import REMARK, Note, as_note
 
 
 def compose(
@@ -116,8 +116,8 @@ def _labelled(whole: Runs, *parts: str | Grid | None) -> list[str | Grid]:
     return [renamed(part, whole.display_names, axes) if isinstance(part, Grid) else part for part in parts if part]
 
 
-def _warnings(whole: Runs, chosen: Runs) -> list[str]:
-    warnings: list[str] = [
+def _warnings(whole: Runs, chosen: Runs) -> list[Note]:
+    warnings: list[Note | str] = [
         *merged(note for note in (*notes_on(whole), *selection_notes(chosen)) if note.level != REMARK)
     ]
     if degraded := [run for run in whole if run.degraded]:
@@ -126,7 +126,7 @@ def _warnings(whole: Runs, chosen: Runs) -> list[str]:
         warnings.append(f"Degraded runs, which lost nodes: {len(degraded)} of {len(whole)}.{left_out}")
     if early := sum(run.has_ended_early for run in whole):
         warnings.append(f"Runs that stop_at or patience ended before their last step: {early} of {len(whole)}.")
-    return warnings
+    return [as_note(each) for each in warnings]
 
 
 def _cost_parts(

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from kuiper.analysis.formats import Grid, Row
 from kuiper.analysis.style import Width
 from kuiper.results.display_names import DisplayNames
+from kuiper.results.notes import Note
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -45,12 +46,12 @@ class Picture:
     name: str
     caption: str
     draw: Callable[[Width], Figure]
-    notes: Sequence[str] = ()
+    notes: Sequence[Note] = ()
 
     @property
     def full_caption(self) -> str:
         """The caption and the notes as one text."""
-        return " ".join([self.caption, *self.notes])
+        return " ".join([self.caption, *map(str, self.notes)])
 
 
 @dataclass(frozen=True)
@@ -74,7 +75,7 @@ class Section:
         return [each for part in self.parts for each in (part.stacked if isinstance(part, Grid) else [part])]
 
 
-def without_repeats(sections: Sequence[Section], shown: Sequence[str] = ()) -> Iterator[Section]:
+def without_repeats(sections: Sequence[Section], shown: Sequence[Note] = ()) -> Iterator[Section]:
     """Yield the sections with each note only where it first occurs, and without those that are already `shown`."""
     seen = set(shown)
     for section in sections:
@@ -100,17 +101,17 @@ class Report:
 
     title: str
     facts: Sequence[str]
-    warnings: Sequence[str] = ()
+    warnings: Sequence[Note] = ()
     sections: Sequence[Section] = field(default_factory=list)
 
     def in_reading_order(self) -> list[Section]:
         """Return the sections without repeated notes. The warnings are a section after the first results."""
         sections = list(without_repeats(self.sections, self.warnings))
         if self.warnings:
-            sections.insert(1, Section("Warnings", self.warnings))
+            sections.insert(1, Section("Warnings", [*map(str, self.warnings)]))
         return sections
 
-    def split_notes(self) -> tuple[Report, list[str]]:
+    def split_notes(self) -> tuple[Report, list[Note]]:
         """Return the report without its warnings and notes, and those."""
         notes, sections = [*self.warnings], []
         for section in self.sections:

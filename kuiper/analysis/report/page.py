@@ -85,7 +85,7 @@ def _table(grid: Grid) -> Iterator[str]:
         yield f"<tr>{''.join(cells)}</tr>"
     yield "</tbody>\n</table>\n</div>"
     if grid.notes:
-        yield f'<ul class="notes">{"".join(f"<li>{escape(note)}</li>" for note in grid.notes)}</ul>'
+        yield f'<ul class="notes">{"".join(f"<li>{escape(str(note))}</li>" for note in grid.notes)}</ul>'
 
 
 def _kind(**kinds: bool) -> str:

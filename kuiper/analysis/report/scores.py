@@ -19,7 +19,7 @@ from kuiper.analysis.report.heatmap import heat_map
 from kuiper.analysis.study import Runs
 from kuiper.analysis.tables import Table, requested_table
 from kuiper.analysis.targets import target_of
-from kuiper.results.notes import ADVICE, as_note
+from kuiper.results.notes import ADVICE
 
 MANY = 12  # entries from which on a heat map shows more than its table
 
@@ -74,7 +74,7 @@ def speedup_parts(runs: Runs, layout: Layout, value: str | None, **options: Any)
 
 def grid_of(made: Table, shared: Mapping[str, str]) -> Grid:
     """Return a table of scores as texts."""
-    notes = [note for note in map(as_note, made.notes) if note.level != ADVICE or note.code == SPARSE]
+    notes = [note for note in made.notes if note.level != ADVICE or note.code == SPARSE]
     grid = made.grid()
     return replace(grid, caption=f"{sentence(shared, made.arrangement.names)}{grid.caption}", notes=notes)
 

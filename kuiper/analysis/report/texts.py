@@ -35,7 +35,7 @@ def _markdown(part: str | Grid | Picture | Listing, figures: Figures) -> Iterato
         yield f"|{'|'.join('---' if index < part.keys else '---:' for index in range(len(part.header)))}|"
         for row in part.rows:
             yield f"| {' | '.join(markdown_text(text, best) for text, best in row)} |"
-        yield from (f"\n{markdown_text(note)}" for note in part.notes)
+        yield from (f"\n{markdown_text(str(note))}" for note in part.notes)
     else:
         yield markdown_text(part)
 
@@ -44,7 +44,7 @@ def latex(report: Report, figures: Figures) -> str:
     """Return the tables and figures for a paper's source, to be taken in with \\input."""
     lines = [
         "% Needs \\usepackage{booktabs} and \\usepackage{graphicx}.", f"% {' '.join(report.title.split())}",
-        *(f"% {' '.join(warning.split())}" for warning in report.warnings),
+        *(f"% {' '.join(str(warning).split())}" for warning in report.warnings),
     ]  # fmt: skip
     for section in without_repeats(report.sections):  # The warnings are only comments here.
         lines += ["", f"% {' '.join(section.title.split())}"]

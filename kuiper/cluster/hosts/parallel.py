@@ -12,6 +12,7 @@ from typing import Any, Protocol
 from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.progress import Progress
 from kuiper.errors import HostError, KuiperError
+from kuiper.results.notes import Note
 
 MAX_CONCURRENT = 32
 """Maximum number of hosts worked on at once."""
@@ -160,7 +161,7 @@ class Session:
         if self._cancelled.is_set():
             raise Cancelled
 
-    def report(self, line: str, host: str = "") -> None:
+    def report(self, line: str | Note, host: str = "") -> None:
         """Show a line of progress, or raise Cancelled."""
         self.check()
         self._progress(line, host)

@@ -16,6 +16,7 @@ from kuiper.cluster.prepare.trial_build import weights_fit
 from kuiper.cluster.progress import Progress, silent
 from kuiper.identity.configuration import hashed_sections
 from kuiper.kinds import kind_of
+from kuiper.results.notes import Note
 from kuiper.spec.schema import InvalidSpec, Problem
 
 if TYPE_CHECKING:
@@ -58,9 +59,9 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
     cells = spec.each()
     configs: list[dict[str, Any]] = []
     wrong: dict[Problem, list[Spec]] = {}
-    told: set[str] = set()
+    told: set[str | Note] = set()
 
-    def once(line: str, host: str | None = None) -> None:
+    def once(line: str | Note, host: str | None = None) -> None:
         if line not in told:
             told.add(line)
             progress(line)
@@ -85,7 +86,7 @@ def composed(spec: Spec, simulate: bool = False, progress: Progress = silent) ->
         _refuse_equal(own)
         reused = [one for one in part.without(()).each() if one.cell and one.cell.name in spec.skip]
         compared = [*own, *((one, compose(one, simulate)) for one in reused)]
-        remarks = kind.remarks(part, compared)
+        remarks: list[str | Note] = [*kind.remarks(part, compared)]
         if kind.has_settings and progress is not silent:
             remarks += [f"note: {line}" for line in selected_files(part).notes] if spec.allow else []
             remarks += difference_warnings(compared)

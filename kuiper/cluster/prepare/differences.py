@@ -19,7 +19,7 @@ _WEIGHTING = "algorithm.weighting"
 _MAX_BUILDS = 3
 
 
-def difference_warnings(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[str]:
+def difference_warnings(jobs: Sequence[tuple[Spec, dict[str, Any]]]) -> list[Note]:
     """Return a warning for hidden differences, and a `weighting` without effect.
 
     If the spec cannot show whether a difference matters, the partition is built in another process.

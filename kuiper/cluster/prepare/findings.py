@@ -71,7 +71,7 @@ class Finding:
         return cls(host, subject, "wrong", error.message.removeprefix(f"{host}: "), error.remedy)
 
     @property
-    def warning(self) -> str:
+    def warning(self) -> str | Note:
         """The finding as a line of progress."""
         return f"warning: {self.host}: {self.detail}; {self.remedy}"
 
@@ -80,8 +80,8 @@ class CpuFallback(Finding):
     """A host whose processes will warn that they use the CPU."""
 
     @property
-    def warning(self) -> str:
-        return Note(CPU_FALLBACK, super().warning, about=self.host)
+    def warning(self) -> Note:
+        return Note(CPU_FALLBACK, str(super().warning), about=self.host)
 
 
 def refuse_wrong(findings: Iterable[Finding]) -> None:

@@ -291,7 +291,7 @@ def test_a_difference_has_a_column_and_a_note_unless_it_is_meant(tmp_path, share
 def test_an_own_optimizer_class_gets_no_remedy(tmp_path):
     methods = {"plain": {}, "class": own("with_own_class")}
     notes = {note.code: note for note in kuiper.table(compared(load_runs([run(tmp_path / name, EPOCH | each) for name, each in methods.items()]))).notes}
-    assert "OwnSGD" in notes["different optimizers"] and not notes["different optimizers"].advice
+    assert "OwnSGD" in notes["different optimizers"].fact and not notes["different optimizers"].advice
 
 
 def test_a_setup_repeats_no_axis_and_shares_what_differs_only_by_sampling(tmp_path):

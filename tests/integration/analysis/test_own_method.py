@@ -32,7 +32,7 @@ def test_a_copy_of_the_baseline_has_its_score(tmp_path, monkeypatch):
     runs = kuiper.simulate({"job_name": "copy", "allow": ["mine"], "study": {"grid": grid}, "job_conf": conf})
 
     assert runs[0].loss[-1] == pytest.approx(runs[1].loss[-1], rel=1e-5)
-    assert not any("buffers" in note for note in kuiper.table(runs).notes)
+    assert not any("buffers" in str(note) for note in kuiper.table(runs).notes)
     assert not kuiper.table(runs.where({"peer_update": "mine.mix"})).notes
 
     heard = kuiper.table(runs, value="train_peer_heard").cells

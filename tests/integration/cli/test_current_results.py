@@ -87,7 +87,7 @@ def test_options_lose_no_result_of_the_file(options, omitted):
 
 def test_a_report_on_a_file_tells_of_edited_settings_but_not_of_labels():
     def notes():
-        return [note for note in load_chosen(["s.yml"]).notes if note.code == "code changed"]
+        return [str(note) for note in load_chosen(["s.yml"]).notes if note.code == "code changed"]
 
     submitted(write("s.yml", {"script": SCRIPT}, study=STUDY, labels={"seed": "Draw"}))
     write("s.yml", {"script": SCRIPT}, study=STUDY, labels={"seed": "Trial"})
@@ -112,7 +112,7 @@ def tuned_beside_pilot(pilot):
 
 def entries(*names):
     table = kuiper.table(load_chosen(names))
-    return {row: entry.mean or entry.remark for (row, _), entry in table.cells.items()}, " ".join(table.notes)
+    return {row: entry.mean or entry.remark for (row, _), entry in table.cells.items()}, " ".join(map(str, table.notes))
 
 
 def test_a_method_whose_runs_are_gone_is_not_tuned():

@@ -101,7 +101,7 @@ def test_an_editable_package_is_tracked(is_copied: bool, tmp_path: Path, monkeyp
     assert reason() == "" and not stale_notes([job.run_dir])
     module.write_text(head + method(-1))
     assert reason() == f"{name}/__init__.py (changed)"
-    assert stale_notes([job.run_dir]) == [f"Code has changed since the run used it: {name}/__init__.py."]
+    assert list(map(str, stale_notes([job.run_dir]))) == [f"Code has changed since the run used it: {name}/__init__.py."]
 
 
 def test_settings_that_the_users_code_reads_by_an_absolute_path_are_tracked(tmp_path: Path) -> None:
@@ -112,7 +112,7 @@ def test_settings_that_the_users_code_reads_by_an_absolute_path_are_tracked(tmp_
     assert reason() == ""
     settings.write_text("-1")
     assert reason() == "settings.json (changed)"
-    assert stale_notes([Path(job["run_dir"])]) == ["Code has changed since the run used it: settings.json."]
+    assert list(map(str, stale_notes([Path(job["run_dir"])]))) == ["Code has changed since the run used it: settings.json."]
 
 
 def test_an_extension_and_a_module_that_becomes_a_package_are_tracked(tmp_path: Path) -> None:

@@ -65,7 +65,7 @@ def test_follow_status_and_the_report_warn_if_slurm_has_given_gpus(device: str, 
     lines = narrow.file.getvalue().splitlines()
     assert max(map(len, lines)) <= 80 and ["worker_1", "localhost", "SUCCEEDED", "2"] in [line.split()[:4] for line in lines]
     assert " ".join(shown.split()).count(f"warning on localhost: {warning}") == warns
-    assert compose(load(job["run_dir"]), "report").warnings == [f"CPU fallback in 1 of 1 runs: {warning}."] * warns
+    assert list(map(str, compose(load(job["run_dir"]), "report").warnings)) == [f"CPU fallback in 1 of 1 runs: {warning}."] * warns
 
     for path in Path(job["run_dir"]).glob("*/device.json"):  # as release 0.3.0 stored it
         path.unlink()

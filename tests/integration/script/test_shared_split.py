@@ -59,7 +59,7 @@ def test_the_file_has_each_clients_samples_for_the_seed_and_the_partition():
         split = json.loads((run.folder / "split.json").read_text())
         assert len(split["validation"]) == 8 and all(split["held_out"])
         assert sorted(chain(*split["train"], *split["held_out"], split["validation"])) == [*range(80)]
-    assert "(Theirs: own model)" in " ".join(kuiper.load("s").notes)
+    assert "(Theirs: own model)" in " ".join(map(str, kuiper.load("s").notes))
 
     output("retry", "s/method=Theirs,partition=iid,seed=2", "--follow")
     assert kuiper.load("s/method=Theirs,partition=iid,seed=2")[0].evaluations[-1]["squares"] == printed[1]

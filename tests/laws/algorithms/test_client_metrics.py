@@ -148,7 +148,7 @@ def test_every_number_is_of_the_own_models_or_says_whose_it_is(tmp_path, kind, s
         figure = " ".join(each.get_text() for each in kuiper.plot(runs, y="brier", x="step").findobj(lambda each: hasattr(each, "get_text")))
         assert all(label in shown.lower() for shown in (text(table, "md"), text(table, "latex"), figure))
         assert ("client brier" in str(spread_grid(runs).header)) == (not returned)
-        assert sum("nodes_mean_brier" in note for note in table.notes) == (not returned and method not in ("shared", "peers", "tuned peers"))
+        assert sum("nodes_mean_brier" in str(note) for note in table.notes) == (not returned and method not in ("shared", "peers", "tuned peers"))
 
 
 def scores_in(run_dir):
@@ -232,7 +232,7 @@ def test_a_secondary_metric_that_raises_at_a_client_is_left_out_and_counted(tmp_
     assert (last["nodes_mean_brier"], last["nodes_mean_brier_left_out"]) == (close(fmean(expected)), 1)
     first, second, third, _ = (each["mean"] for each in kuiper.table(runs, columns="client", value="brier").records())
     assert [first, third] == close(expected) and second is None
-    assert any("1 of the clients" in note and "brier" in note for note in kuiper.table(runs, value="nodes_mean_brier").notes)
+    assert any("1 of the clients" in str(note) and "brier" in str(note) for note in kuiper.table(runs, value="nodes_mean_brier").notes)
 
 
 def test_a_table_by_client_ends_with_the_weighted_mean_if_that_leads(tmp_path):
@@ -240,7 +240,7 @@ def test_a_table_by_client_ends_with_the_weighted_mean_if_that_leads(tmp_path):
     table = kuiper.table(load(run(tmp_path, "fedper", primary_metric="nodes_weighted_mean")), columns="client")
     expected = sites.scores(plain("head", train)[1], test, "top_1")
     assert [each["mean"] for each in table.records()] == close([*expected, fmean(expected, [len(y) for _, y in test])])
-    assert table.column_values[-1] == "weighted mean" and any("numbered from 0" in note for note in table.notes)
+    assert table.column_values[-1] == "weighted mean" and any("numbered from 0" in str(note) for note in table.notes)
 
 
 def test_a_run_has_diverged_if_a_clients_own_model_has(tmp_path):
@@ -289,10 +289,10 @@ def test_a_table_says_which_models_and_clients_it_describes(tmp_path):
     few = {"rounds": 1, "scored_clients": 3}
     shared = run(tmp_path / "shared", "fedavg", **few | {"scored_clients": 2})
     own = run(tmp_path / "own", "ditto", **few | federated("ditto", clients_per_round=1))
-    notes = " ".join(kuiper.table(load(shared, own), columns="").notes)
+    notes = " ".join(map(str, kuiper.table(load(shared, own), columns="").notes))
     assert "different kinds of model" in notes and "2 of 3 clients" in notes and "2 of the scored clients never trained" in notes
     assert events(own, "evaluation")[-1]["nodes_untrained"] == 2
-    assert "different kinds of model" in " ".join(kuiper.table(load(shared, own), columns="", value="validation_top_1").notes)
+    assert "different kinds of model" in " ".join(map(str, kuiper.table(load(shared, own), columns="", value="validation_top_1").notes))
     with pytest.raises(UsageError, match="last evaluation"):
         kuiper.table(load(own), columns="client", at="best")
 
@@ -300,4 +300,4 @@ def test_a_table_says_which_models_and_clients_it_describes(tmp_path):
 def test_a_run_that_leads_with_the_servers_model_is_marked_beside_others(tmp_path):
     table = kuiper.table(load(*(run(tmp_path / kind, kind) for kind in ("evaluate loads acc", "fedper"))), columns="")
     assert sorted(each["caveats"] for each in table.records()) == ["", OTHER_MODEL]
-    assert any("different kinds of model" in note for note in table.notes)
+    assert any("different kinds of model" in str(note) for note in table.notes)

@@ -307,7 +307,7 @@ def test_runs_beside_fedavg_compare_on_a_metric_that_all_have(tmp_path, changes,
 def test_selecting_by_validation_samples_without_owners_says_so_once(tmp_path, caplog, dataset, warnings):
     run_dir = run(tmp_path, "ditto", "validation sets", dataset=fn(dataset), patience=3, eval_interval=1)
     assert caplog.text.count("belong to no client") == warnings
-    assert sum("belong to no client" in note for note in kuiper.table(kuiper.load(run_dir), at="best_validation").notes) == warnings
+    assert sum("belong to no client" in str(note) for note in kuiper.table(kuiper.load(run_dir), at="best_validation").notes) == warnings
 
 
 def test_validation_and_test_scores_use_the_same_batch_norm_statistics(tmp_path):

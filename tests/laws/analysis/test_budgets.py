@@ -51,7 +51,7 @@ def test_a_table_has_the_measured_score_or_says_that_there_is_none(tmp_path: Pat
 
     def table(runs):
         [grid] = budget_grids(runs, Layout.of(runs))
-        return [row[1] for row in grid.rows], " ".join(grid.notes)
+        return [row[1] for row in grid.rows], " ".join(map(str, grid.notes))
 
     often, rarely = study("dense")
     cells, notes = table(study("sparse", eval_interval=8))

@@ -121,7 +121,7 @@ def test_tune_and_search_show_the_table_of_a_plain_loop(draw, worst_over, monkey
         called(monkeypatch, "wait", kind)
         lines = re.findall(r"^  (?:median|krum|warning).*", capsys.readouterr().out, re.MULTILINE)
         table = kuiper.table(runs)
-        statements = [note.partition(" (")[0] for note in table.notes]
+        statements = [str(note).partition(" (")[0] for note in table.notes]
         assert lines and len(set(statements)) == len(statements)
         shown.append((lines, text(table, "md")))
     assert shown[0] == shown[1]

@@ -29,7 +29,7 @@ def test_the_record_has_the_share_of_the_listed_clients_and_only_a_real_shift_is
         assert shares(run) == {"worker": {"nominal": 0.2, "share": share, "accepted": 300, "steps": 30, "steps_over_f": over}}
         [line] = share_lines(run / "ps" / "training_perf", "round")
         assert f"{share:.1%}" in line and f"{over} of 30" in line and over and share != 0.2
-        notes = [note for note in kuiper.table(kuiper.load(run)).notes if "accepted" in note]
+        notes = [note for note in map(str, kuiper.table(kuiper.load(run)).notes) if "accepted" in note]
         assert [f"{share:.1%}" in note for note in notes] == [True] * (name == "shifted")
 
 

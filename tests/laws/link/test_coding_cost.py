@@ -61,8 +61,8 @@ def test_a_report_says_when_compression_was_free(tmp_path):
     for name, conf in {"free": {}, "charged": COSTS, "plain": {"compressor": "none"}}.items():
         Simulation(tmp_path / name, CONF | {"algorithm": "all_reduce", "steps": 1} | conf)
         runs += kuiper.load(tmp_path / name)
-    assert "no virtual time (qsgd)" in compression_notes(runs[::2])[0]
-    assert "(qsgd in runs without compression_cost)" in compression_notes(runs)[0]
+    assert "no virtual time (qsgd)" in str(compression_notes(runs[::2])[0])
+    assert "(qsgd in runs without compression_cost)" in str(compression_notes(runs)[0])
     assert not compression_notes(runs[1:])
 
 

@@ -165,7 +165,7 @@ def test_repeated_rounds_count_with_the_randomness_of_the_system(tmp_path: Path)
     runs = compared(load_runs([tmp_path]))
     assert (runs.rows()[0]["epsilon"], runs.rows()[0]["repeated_rounds"]) == (lines[-1]["epsilon"], 3)
     assert runs[0].along(X.EPSILON) == (0, *(line["epsilon"] for line in lines))
-    assert "larger epsilon than planned" in runs.notes[0]
+    assert "larger epsilon than planned" in str(runs.notes[0])
 
 
 @pytest.mark.quick
@@ -178,7 +178,7 @@ def test_a_resumed_job_ends_its_training_at_the_target(tmp_path: Path) -> None:
     assert renyi_epsilon(lines[-1]["noise_multiplier"], 1, ROUNDS) == pytest.approx(2.0, rel=0.02)
     assert digests[5] != digests[6] == digests[7] == digests[8] and lines[6]["clients"] == lines[7]["clients"] == []
     assert (tmp_path / "ps" / "model.safetensors").exists()
-    assert "fewer rounds" in compared(load_runs([tmp_path])).notes[-1]
+    assert "fewer rounds" in str(compared(load_runs([tmp_path])).notes[-1])
 
 
 def test_a_seeded_job_counts_a_repeated_round_once(tmp_path: Path) -> None:

@@ -69,7 +69,7 @@ def test_tables_curves_and_reports_mark_a_seed_and_keep_it(seeds: list[Path]) ->
     assert (curve.values[-1], curve.title) == (75, "job (unchecked in 1 of 3)")
     made = compose(runs, "job")
     text = markdown(made, {picture.name: [Path("f.svg")] for picture in made.pictures})
-    assert f"Unchecked in job: {REASON}." in made.warnings and "succeeded, unchecked" in text and "75.00" in text
+    assert f"Unchecked in job: {REASON}." in map(str, made.warnings) and "succeeded, unchecked" in text and "75.00" in text
 
 
 def test_the_caveat_of_a_worker_is_the_jobs_and_an_older_agent_reports_none(seeds: list[Path]) -> None:

@@ -58,7 +58,7 @@ def test_a_study_that_accepted_other_code_keeps_its_mean_and_names_the_file(tmp_
             for seed in (1, 2)]
     note = "The runs used different code: spec/model.py."
     assert list(groups(runs).values()) == [["s1", "s2"]] and list(means(runs).values()) == [15]
-    assert list(kuiper.load(*runs).notes) == [note] and note in kuiper.table(kuiper.load(*runs)).notes
+    assert list(map(str, kuiper.load(*runs).notes)) == [note] and note in map(str, kuiper.table(kuiper.load(*runs)).notes)
 
 
 def test_settings_that_follow_the_seed_do_not_split_a_cell(tmp_path: Path) -> None:

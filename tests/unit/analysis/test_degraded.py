@@ -119,7 +119,7 @@ def test_a_report_names_what_was_lost(first: int, seeds: list[Path], tmp_path: P
     """With `first` 2, no seed is complete."""
     report = compose(kuiper.load(*seeds[first:], write_run(tmp_path / "s3", 40.0, seed=3, fate="degraded")), "job")
     text = markdown(report, {picture.name: [Path("f.svg")] for picture in report.pictures})
-    assert "## Failures and gaps" in text and "Left out of the means: 2" in report.warnings[-1]
+    assert "## Failures and gaps" in text and "Left out of the means: 2" in str(report.warnings[-1])
     assert "nodes 2-3 missing from step 1 (the process did not join within 60 s)" in text
     assert ("93.00" in text, bool(report.pictures)) == (not first, not first)
 

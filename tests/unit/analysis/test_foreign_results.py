@@ -84,19 +84,19 @@ def test_a_table_joins_the_axes_of_kuiper_s_runs_and_gets_welch_s_test(tmp_path)
     assert means(runs, value="rounds_to_target", target=70)["Theirs", "digits"] == 10
     assert means(runs, value="bytes_to_target", target=80)["Theirs", "digits"] == 20_000
     assert kuiper.table(runs, value="time_to_target", target=70).cells["Theirs", "digits"].remark == "not evaluated"
-    assert any("Theirs come from another program" in note and "acc as top_1" in note for note in runs.notes)
+    assert any("Theirs come from another program" in str(note) and "acc as top_1" in str(note) for note in runs.notes)
 
 
 def test_an_axis_that_goes_with_the_dataset_needs_no_column(tmp_path):
     own = [own_run(tmp_path, "Ours", 1, 90.0, dataset, partition={"_name_": split}) for dataset, split in (("digits", "iid"), ("iris", "shards"))]
     runs = kuiper.load(*own, write(tmp_path, "dataset,round,acc\niris,20,70\n"))
     assert runs.cell(runs[-1]) == {"method": "theirs", "dataset": "iris", "partition": "shards"}
-    assert "of theirs is unknown" not in " ".join(runs.notes)
+    assert "of theirs is unknown" not in " ".join(map(str, runs.notes))
 
 
 def test_more_seeds_of_another_program_mark_only_its_entry(tmp_path):
     runs = kuiper.load(own_run(tmp_path, "Ours", 1, 90.0), write(tmp_path, "seed,round,acc\n1,20,70\n2,20,80\n"))
-    assert [entry.remark for entry in kuiper.table(runs).cells.values()] == ["", ""] and "with 2 seeds" in " ".join(runs.notes)
+    assert [entry.remark for entry in kuiper.table(runs).cells.values()] == ["", ""] and "with 2 seeds" in " ".join(map(str, runs.notes))
 
 
 @pytest.mark.parametrize("seeds", [(1, 2, 3, 4, 5), (5, 4, 3, 2, 1), (42, 43, 44, 45, 46)])
@@ -200,7 +200,7 @@ def test_a_method_without_a_value_on_an_axis_is_compared_in_no_column(tmp_path):
     own = [own_run(tmp_path, "Ours", 1, 90.0, dataset) for dataset in ("digits", "iris")]
     runs = kuiper.load(*own, write(tmp_path, "round,accuracy\n100,95\n"))
     assert means(runs)["theirs", "–"] == 95
-    assert "dataset of theirs is unknown" in " ".join(runs.notes) and "theirs (100 rounds)" in " ".join(runs.notes)
+    assert "dataset of theirs is unknown" in " ".join(map(str, runs.notes)) and "theirs (100 rounds)" in " ".join(map(str, runs.notes))
 
 
 def test_equal_names_are_averaged_only_if_they_are_seeds_of_one_program(tmp_path):
@@ -211,7 +211,7 @@ def test_equal_names_are_averaged_only_if_they_are_seeds_of_one_program(tmp_path
 
 def test_studies_that_differ_in_another_setting_say_so(tmp_path):
     runs = kuiper.load(own_run(tmp_path, "A", 1, 90.0, batch_size=8), own_run(tmp_path, "B", 1, 80.0, batch_size=16))
-    assert runs.axes["method"] == ["A", "B"] and any("also differ in batch_size" in note for note in runs.notes)
+    assert runs.axes["method"] == ["A", "B"] and any("also differ in batch_size" in str(note) for note in runs.notes)
 
 
 def test_numbered_pickles_of_oort_are_seeds_of_one_method(tmp_path):

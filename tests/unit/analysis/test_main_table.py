@@ -130,7 +130,7 @@ def test_costs_of_different_targets_are_not_compared(tmp_path):
     runs = study(tmp_path, {"method": METHODS[::3]}, lambda cell: {"stop_at": {"top_1": 10 if cell["method"] == "FedAvg" else 90}})
     made = kuiper.table(runs, value="rounds_to_target", baseline={"method": "FedAvg"})
     assert rows_of(text(made, "md"))[1:] == [["FedAvg", "≤10 (1.0×) (target 10%)"], ["FedCal (ours)", "≤30 (target 90%)"]]
-    assert any("different targets" in note for note in made.notes)
+    assert any("different targets" in str(note) for note in made.notes)
     assert kuiper.table(runs, baseline={"method": "FedAvg"}).records()[1]["steps_speedup"] is None
 
 
@@ -163,7 +163,7 @@ def test_a_label_stays_as_typed_on_an_axis(tmp_path, label):
 def test_equal_notes_are_merged():
     said = [("A", "lr 1"), ("B", "lr 2"), ("C", "lr 1")]
     notes = merged(MethodsNote.of("tuning range", "At the edge", [Part({"method": name}, name, fact)], "Widen it.") for name, fact in said)
-    assert notes == ["At the edge (A, C: lr 1; B: lr 2). Widen it."] and notes[0].code == "tuning range"
+    assert list(map(str, notes)) == ["At the edge (A, C: lr 1; B: lr 2). Widen it."] and notes[0].code == "tuning range"
 
 
 def test_a_report_begins_with_results():

@@ -201,13 +201,13 @@ def test_every_output_has_the_notes_on_what_it_shows(code: str, monkeypatch: pyt
             assert not note.advice or letters(note.advice) not in typeset
             assert level == ADVICE or not re.search(r"\b([Ww]rite|[Ss]ubmit|[Uu]se|set \w+ to)\b", note.fact)
         kuiper.plot(runs, x=x)
-        assert capsys.readouterr().err.count(note) == bool(affects & {*shown, CURVES}), x
+        assert capsys.readouterr().err.count(str(note)) == bool(affects & {*shown, CURVES}), x
 
     said = command("plot", "--x", "bytes", "--json")  # Its table has the time to a target.
-    assert said.err.count(note) == 1
-    assert any(note[1:-1] in caution for caution in json.loads(said.out)["cautions"]) == bool(note.runs)
+    assert said.err.count(str(note)) == 1
+    assert any(str(note)[1:-1] in caution for caution in json.loads(said.out)["cautions"]) == bool(note.runs)
     said = command("report", "--table", "-o", "table.md")
-    assert (letters(note) in letters(said.out)) == (letters(note) in letters(said.out + said.err)) == (SCORE in affects)
+    assert (letters(str(note)) in letters(said.out)) == (letters(str(note)) in letters(said.out + said.err)) == (SCORE in affects)
 
     report = compose(runs, "report")
     grids = {section.title: part for section in report.sections for part in section.parts if isinstance(part, Grid)}
@@ -218,8 +218,8 @@ def test_every_output_has_the_notes_on_what_it_shows(code: str, monkeypatch: pyt
     jobs = [job for name in names for job in ledger.find(name)]
     summary = "\n".join(study_summary(jobs, observe(jobs)))
     warns = level == WARNING and not runs.tune  # Only a table or plot makes the choice.
-    assert (note in [str(each.message) for each in caught]) == warns
-    assert ((code if code in LABELS else note) in summary) == (warns or code == "tuning range")
+    assert (str(note) in [str(each.message) for each in caught]) == warns
+    assert ((code if code in LABELS else str(note)) in summary) == (warns or code == "tuning range")
 
 
 @pytest.mark.parametrize("record", [
@@ -244,7 +244,7 @@ def test_modification_times_of_a_large_folder_count_only_where_the_run_read_it(i
 
 def test_the_run_id_in_the_note_includes_the_earlier_run() -> None:
     CASES["earlier runs"]()
-    [note] = kuiper.load("b").notes
+    [note] = map(str, kuiper.load("b").notes)
     assert "batch_size" in note and "b-1" in note
     assert len(kuiper.load("b", "b-1")) == 2 and codes("b", "b-1") == codes("b-2") == []
 

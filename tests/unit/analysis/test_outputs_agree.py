@@ -120,15 +120,15 @@ def test_each_column_of_costs_has_one_unit(tmp_path):
 @pytest.mark.parametrize(("interval", "is_coarse"), [(1, False), (2, False), (20, True)])
 def test_an_interval_that_is_a_large_part_of_a_cost_is_named(interval, is_coarse, tmp_path):
     runs = synthetic_study(tmp_path, AXES, interval=interval)
-    notes = [note for note in kuiper.table(runs, target=60).notes if "eval_interval" in note]
+    notes = [str(note) for note in kuiper.table(runs, target=60).notes if "eval_interval" in str(note)]
     assert len(notes) == is_coarse and all("20 steps" in note and "95%" in note for note in notes)
-    assert not any("eval_interval" in note for note in kuiper.table(runs).notes)
+    assert not any("eval_interval" in str(note) for note in kuiper.table(runs).notes)
 
 
 def test_a_tie_is_named_and_gets_no_advice_on_the_range(tmp_path):
     axes = TUNED | {"aggregator": ["median"]}
     study = synthetic_study(tmp_path, axes, {"over": "optimizer.lr"}, stop_at=40, interval=20)
-    [tie] = [note for note in kuiper.table(study).notes if " tie" in note or "edge" in note]
+    [tie] = [note for note in kuiper.table(study).notes if " tie" in str(note) or "edge" in str(note)]
     assert "0.1" in tie.fact and " tie" in tie.fact and "eval_interval" in tie.advice
 
 
@@ -136,13 +136,13 @@ def test_latex_typesets_facts_and_keeps_advice_in_comments(tmp_path):
     runs = synthetic_study(tmp_path, AXES, stop_at=60, interval=20)
     made = kuiper.table(runs, target=89)
     [note] = made.notes
-    assert note == f"{note.fact} {note.advice}" and "without stop_at" in note.advice and note in text(made, "md")
+    assert str(note) == f"{note.fact} {note.advice}" and "without stop_at" in note.advice and str(note) in text(made, "md")
     report = compose(runs, "s", target=89)
     for source in (text(made, "latex"), latex(report, {picture.name: [tmp_path] * 2 for picture in report.pictures})):
         typeset = "".join(line for line in source.splitlines() if not line.startswith("%"))
         assert f"% {note.advice}" in source and "might have reached" in typeset and "easier" not in typeset
     caveat = Note("clients mixed", "Clients mixed in a:", advice="write partition: natural.")
-    assert facts_and_advice([caveat]) == (["Clients mixed in a."], [caveat])
+    assert facts_and_advice([caveat]) == (["Clients mixed in a."], [str(caveat)])
 
 
 def test_a_baseline_may_name_a_choice_without_its_parameters(tmp_path):
@@ -200,12 +200,12 @@ def test_methods_share_a_baseline_unless_their_keys_are_crossed(baseline, bases,
 def test_a_rounding_error_is_no_unspent_budget(tmp_path):
     runs = synthetic_study(tmp_path, {"aggregator": ["median"], "seed": ["1"]})
     budget = evaluations(runs[0])[3]["clock"] * (1 + 1e-14)
-    assert not any("budget" in note for note in kuiper.table(runs, at=f"time:{budget}s").notes)
+    assert not any("budget" in str(note) for note in kuiper.table(runs, at=f"time:{budget}s").notes)
 
 
 def test_notes_on_tuning_leave_out_settings_that_all_methods_share(tmp_path):
     runs = synthetic_study(tmp_path, TUNED | {"batch_size": ["8"]}, tune={"over": "optimizer.lr"})
-    assert [all(name in note for name in TUNED["aggregator"]) and "batch" not in note for note in kuiper.table(runs).notes if "edge" in note] == [True]
+    assert [all(name in str(note) for name in TUNED["aggregator"]) and "batch" not in str(note) for note in kuiper.table(runs).notes if "edge" in str(note)] == [True]
 
 
 def test_an_upgrade_does_not_hide_an_edited_file():

@@ -52,7 +52,7 @@ def test_costs_and_speedups(grid: Runs, value: str, mean: float, shown: str, uni
     fast, slow = made.cells["10, 5", "iid, 50"], made.cells["1, 5", "shards, 50"]
     assert (fast.mean, fast.speedup, made.entry_text(fast)) == (mean, 3.5, f"≤{shown} (≥3.5×)")
     assert (slow.mean, slow.best, made.entry_text(slow)) == (None, False, "1 of 2 not reached")
-    assert made.cells["10, 5", "shards, 50"].speedup is None and "no speed-up" in made.notes[-1]
+    assert made.cells["10, 5", "shards, 50"].speedup is None and "no speed-up" in str(made.notes[-1])
     assert unit in made.caption and "standard deviation" in made.caption
 
 
@@ -84,7 +84,7 @@ def test_an_attack_that_defeats_every_value_does_not_choose(tmp_path: Path, atta
         return [(attacked if attack == "ipm" else (45, 92))[lr == "0.3"]]
 
     runs, [choice] = choose(study(tmp_path, ATTACKS, scores, {"over": "lr", "worst_over": "attack"}))
-    assert choice.chosen == chosen and any("Tuning ignored" in note for note in runs.notes) == (chosen == "0.3")
+    assert choice.chosen == chosen and any("Tuning ignored" in str(note) for note in runs.notes) == (chosen == "0.3")
 
 
 def test_a_method_without_a_complete_seed_shows_no_score(tmp_path: Path) -> None:
@@ -95,7 +95,7 @@ def test_a_method_without_a_complete_seed_shows_no_score(tmp_path: Path) -> None
 def test_tuning_per_attack_is_told_and_has_no_worst(tmp_path: Path) -> None:
     runs = study(tmp_path, ATTACKS, lambda *_: [90], {"over": "lr"})
     [scores] = compose(runs, "s", columns="attack").sections[0].parts
-    assert "worst" not in scores.header and "attack" in scores.notes[0] and "reported seeds" in scores.notes[0]
+    assert "worst" not in scores.header and "attack" in str(scores.notes[0]) and "reported seeds" in str(scores.notes[0])
 
 
 @pytest.mark.parametrize("stop_at, chosen", [({"top_1": 80}, "b"), ({"clock": 9}, "a"), ({"loss": {"at_least": 50}}, "a"), ({"top_1": 99}, "a")])

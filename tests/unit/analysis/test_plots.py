@@ -112,7 +112,7 @@ def test_other_data_and_other_units_are_said(tmp_path: Path, other: dict, word: 
                    **(other if i and word != "tasks" else {})) for i in range(2)]
     more[1]["job"]["task"] = other.get("task")
     curves = load_curves([run_dir(tmp_path / str(i), SCORES, settings) for i, settings in enumerate(more)])
-    said = " ".join(map(str.lower, mismatch_notes([curve.runs[0] for curve in curves])))
+    said = " ".join(map(str, mismatch_notes([curve.runs[0] for curve in curves]))).lower()
     if word:
         assert f"different {word}:" in said and f"different {word}" in headline(curves)[0]
         assert curves[0].label != curves[1].label and any(one in curves[1].label for one in ("iris", "b.npz", "language"))

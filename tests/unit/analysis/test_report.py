@@ -86,7 +86,7 @@ def test_an_evaluation_counts_if_it_is_just_below_the_budget(runs: Runs, spent: 
     moving = [replace(run, moved=moved[two.axis(run, "aggregator")], next_moved=()) for run in two]
     [equal] = grids(two.having(moving))["Scores at equal steps, time and data"]
     assert equal.rows[1][1][0].startswith(cell)
-    assert any("eval_at_bytes" in note for note in equal.notes) == (spent in (940, 1001))
+    assert any("eval_at_bytes" in str(note) for note in equal.notes) == (spent in (940, 1001))
 
 
 def test_no_mean_time_leaves_out_a_seed_that_missed_the_target(runs: Runs) -> None:
@@ -134,7 +134,7 @@ def test_the_tuned_choice_is_told_with_what_the_others_gave(tmp_path: Path) -> N
     assert choice.header == ["aggregator", "lr", "validation accuracy"] and len(choice.rows) == 6
     chosen = [[text for text, _ in row] for row in choice.rows if row[0][1]]
     assert chosen[0] == ["rule_1", "1.0", "44.75%"] and chosen[1][:2] == ["rule_2", "1.0"]
-    assert any("was chosen" in note for note in found["Scores"][0].notes)
+    assert any("was chosen" in str(note) for note in found["Scores"][0].notes)
     both = compose(tuned, "study", columns="lr")
     assert "Tuning" not in [section.title for section in both.sections]
     assert both.pictures[0].name == "scores-1"  # an axis of numbers has a heat map

@@ -86,7 +86,7 @@ def test_runs_that_read_different_versions_of_a_trace_share_no_mean(of_study, di
     curves = average(runs)
     assert [curve.values[-1] for curve in curves] == [entry.mean for entry in kuiper.table(runs).cells.values()] == means
     assert len({curve.label for curve in curves}) == len(means)
-    assert any("devices.csv" in note for note in runs.notes) == (len(means) > 1)
+    assert any("devices.csv" in str(note) for note in runs.notes) == (len(means) > 1)
     assert not runs.where({"seed": [0, 1]}).notes
 
 
@@ -96,9 +96,9 @@ def test_a_selection_keeps_only_the_notes_of_its_methods(tmp_path):
         for rule in ("median", "krum") for lr in (1.0, 2.0, 3.0)
     ))
     chosen = choose(runs, {"over": "optimizer.lr", "by": "top_1"})[0]
-    assert "learning rate" in chosen.notes[0] and "optimizer.lr" not in chosen.notes[0]
-    assert ["(median, krum: lr" in note for note in chosen.notes] == [True, True]
-    assert ["(krum: lr" in note for note in chosen.where({"aggregator": "krum"}).notes] == [True, True]
+    assert "learning rate" in str(chosen.notes[0]) and "optimizer.lr" not in str(chosen.notes[0])
+    assert ["(median, krum: lr" in str(note) for note in chosen.notes] == [True, True]
+    assert ["(krum: lr" in str(note) for note in chosen.where({"aggregator": "krum"}).notes] == [True, True]
 
 
 def test_a_group_that_is_off_does_not_name_a_run_beside_one_without_that_group():
@@ -123,7 +123,7 @@ def test_runs_on_different_versions_of_a_dataset_share_no_mean(target, path, fil
         (folder / "data.json").write_text(json.dumps({"held": {"ps": {"train": "t", "test": samples[seed]}}}))
     runs = kuiper.load(*sorted(tmp_path.iterdir()))
     assert [curve.values[-1] for curve in average(runs)] == sorted(entry.mean for entry in kuiper.table(runs).cells.values()) == means
-    assert any("dataset" in note for note in runs.notes) == (len(means) > 1)
+    assert any("dataset" in str(note) for note in runs.notes) == (len(means) > 1)
 
 
 def test_a_graph_is_not_labelled_with_all_its_edges(tmp_path):

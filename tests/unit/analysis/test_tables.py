@@ -97,7 +97,7 @@ def test_a_worst_of_fewer_attacks_is_told_and_is_not_best(tmp_path: Path) -> Non
     runs = study(tmp_path, axes, lambda cell: {"top_1": 99.0 - 40 * (cell["attack"] == "ipm")})
     made = tables.table(runs.having([run for run in runs if [*runs.cell(run).values()][:2] != ["ipm", "average"]]), worst_over="attack")
     assert [made.cells[row, ""].best for row in made.row_values] == [False, True]
-    assert made.notes == ["average was run with attack alie only, and is not compared in that column."]
+    assert list(map(str, made.notes)) == ["average was run with attack alie only, and is not compared in that column."]
 
 
 @pytest.mark.quick
@@ -120,10 +120,10 @@ def test_a_value_is_chosen_for_each_method_by_validation_and_the_test_set_is_rep
     assert [(result.mean, result.mark) for result in choices[1].tried.values()] == [(55, ""), (94, "1 of 2 diverged")]
     made = tables.table(runs, worst_over="attack")  # a tuned study is tabulated at the chosen values
     assert [made.cells[row, ""].mean for row in "ab"] == [70, 60]
-    assert made.notes == tables.table(left).notes and "by the highest validation accuracy" in made.notes[0]
+    assert made.notes == tables.table(left).notes and "by the highest validation accuracy" in str(made.notes[0])
     _, choices = tables.choose(runs, tune | {"by": "top_1"})
     assert choices[0].chosen == "0.1"
-    assert "optimistic" in tables.choose(runs, tune | {"by": "top_1"})[0].notes[0]
+    assert "optimistic" in str(tables.choose(runs, tune | {"by": "top_1"})[0].notes[0])
 
 
 def test_several_studies_are_compared_each_at_its_chosen_values(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -138,7 +138,7 @@ def test_several_studies_are_compared_each_at_its_chosen_values(tmp_path: Path, 
     both = loading.load_chosen(["a", "b"])
     assert len(both) == 4
     assert {run.evaluations[-1]["validation_top_1"] for run in both} == {20, 30}
-    how, edge = both.notes
+    how, edge = map(str, both.notes)
     assert "a: lr 0.2; b: lr 0.3" in how and "a: lr above 0.2; b: lr above 0.3" in edge
 
 
@@ -165,7 +165,7 @@ def test_methods_of_two_tuned_studies_are_compared_in_one_column(tmp_path: Path,
     made = tables.table(runs)
     assert {at: (entry.mean, entry.best) for at, entry in made.cells.items()} == {
         ("mine", ""): (91.5, True), ("median", ""): (71.5, False)}
-    assert "Runs that were not tuned over the learning rate have the value 0.7." in made.notes
+    assert "Runs that were not tuned over the learning rate have the value 0.7." in map(str, made.notes)
     shown = tables.table(runs, "aggregator,optimizer.lr", target=50, baseline={"aggregator": "median"})
     assert shown.bases == dict.fromkeys([("mine, 0.7", ""), ("median, 0.5", "")], ("median, 0.5", ""))
 
@@ -228,7 +228,7 @@ def test_notes_on_privacy_count_the_compared_runs_and_exclude_the_tuning(tmp_pat
     known = {"private": Runs(both, [*map(both.cell, both)], {"over": "central_dp.clip"}, notes=both.notes),
              "plain": load(write_run(tmp_path / "plain", {"seed": 1}, top_1=90.0))}
     monkeypatch.setattr(loading, "load_one", lambda name, *_: known[name])
-    notes = loading.load_chosen([*known]).notes
+    notes = list(map(str, loading.load_chosen([*known]).notes))
     assert [note.partition(" runs")[0] for note in notes if "noise from the seed" in note] == ["1 of 2"]
     assert any(note.startswith("Epsilon is that of one run.") for note in notes)
 
@@ -300,7 +300,7 @@ def test_a_table_of_runs_from_different_environments_says_so(tmp_path: Path) -> 
     folders = [write_run(tmp_path / str(seed), {"seed": seed}, top_1=50.0) for seed in (1, 2)]
     for folder, version, device in zip(folders, ("2.12", "2.13"), ("cpu", "NVIDIA H200"), strict=True):
         (folder / "environment.json").write_text(json.dumps({"packages": {"torch": version}, "cpu": "x", "device": device}))
-    assert tables.table(load(*folders)).notes == ["The runs had different environments: torch 2.12 -> 2.13, cpu and NVIDIA H200."]
+    assert list(map(str, tables.table(load(*folders)).notes)) == ["The runs had different environments: torch 2.12 -> 2.13, cpu and NVIDIA H200."]
 
 
 def test_every_format_holds_the_same_numbers(tmp_path: Path) -> None:
@@ -334,7 +334,7 @@ def test_a_wide_table_breaks_its_lines_and_is_fitted_to_the_text() -> None:
 def test_a_number_selects_its_label_however_it_is_spelled(tmp_path: Path) -> None:
     runs = study(tmp_path, {"lr": ["1", "1e-3", "0.1"], "seed": ["1"]}, lambda cell: {"top_1": 50.0})
     assert [runs.axis(run, "lr") for run in runs.where({"lr": [1.0, 0.001]})] == ["1", "1e-3"]
-    assert "No run has lr 0.5." in runs.where({"lr": [0.1, 0.5]}).notes
+    assert "No run has lr 0.5." in map(str, runs.where({"lr": [0.1, 0.5]}).notes)
 
 
 @pytest.mark.parametrize(("name", "chosen", "is_guessed"), [("err", "0.1", False), ("spread", "1", True), ("acc", "1", False)])
@@ -343,4 +343,4 @@ def test_a_direction_that_is_guessed_is_named(name: str, chosen: str, is_guessed
     tuned, [choice] = tuning.choose(runs, {"over": "lr", "by": name})
     assert choice.chosen == chosen
     for notes in (tuned.notes, tables.table(runs, "lr", value=name).notes):
-        assert any("is better" in note for note in notes) == is_guessed
+        assert any("is better" in str(note) for note in notes) == is_guessed

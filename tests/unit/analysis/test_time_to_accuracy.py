@@ -23,6 +23,7 @@ from kuiper.analysis.study import Runs
 from kuiper.analysis.tables import text
 from kuiper.errors import UsageError
 from kuiper.record import Recorder
+from kuiper.results.notes import Note
 from kuiper.spec.study import folder_name
 from tests.support.commands import called
 from tests.support.run_dirs import HEADER, config
@@ -86,15 +87,15 @@ def test_a_budget_takes_the_last_evaluation_within_it(study, at, amount, keys) -
 
 def test_a_page_on_a_time_limit(study) -> None:
     runs = kuiper.load(*study["random"], *study["oort"])
-    [note] = [note for note in kuiper.table(runs).notes if "--at time:100" in note]
-    assert all(f"{max(pickled(folder)[-1]['clock'] for folder in folders):.0f} s" in note for folders in study.values())
+    [note] = [note for note in kuiper.table(runs).notes if "--at time:100" in str(note)]
+    assert all(f"{max(pickled(folder)[-1]['clock'] for folder in folders):.0f} s" in str(note) for folders in study.values())
     within = kuiper.table(runs, at="time:100")
-    report = compose(runs.having(runs, notes=["A note on all tables."]), "s", target=65, baseline=BASELINE, at="last:2")
+    report = compose(runs.having(runs, notes=[Note("other", "A note on all tables.")]), "s", target=65, baseline=BASELINE, at="last:2")
     grids = [part for section in report.sections for part in section.parts if isinstance(part, Grid)]
     assert "time per round" in grids[0].header and "last 2" in grids[1].caption
     assert within.grid().rows in [grid.rows for grid in grids] and note not in within.notes
     shown = page(report)
-    assert {shown.count(html.escape(note)) for grid in grids for note in grid.notes} == {1}
+    assert {shown.count(html.escape(str(note))) for grid in grids for note in grid.notes} == {1}
 
 
 def test_a_label_shows_the_mean_of_the_last_scores_and_a_notebook_gets_an_image(study, monkeypatch) -> None:
@@ -145,7 +146,7 @@ def test_a_window_names_its_steps_and_reads_returned_numbers(tmp_path, value) ->
     for count, first, share in ((3, 12, []), (5, 8, ["50%"])):
         made = kuiper.table(runs, value=value, at=f"last:{count}")
         assert made.records()[0]["mean"] == (first + 16) / 2 and f"{first} to 16" in made.caption
-        assert re.findall(r"\d+%", json.dumps(made.notes)) == share
+        assert re.findall(r"\d+%", json.dumps(list(map(str, made.notes)))) == share
     within = kuiper.table(runs, value=value, at="time:7")
     assert within.records()[0]["mean"] == 6 and re.search(r"\n%.*eval_at_time: \[7\]", text(within, "latex"))
 
@@ -172,7 +173,7 @@ def test_a_seed_that_was_ended_below_the_target_is_explained(tmp_path, cause) ->
     runs = ended(kuiper.load(written(tmp_path, [85], seed=1), written(tmp_path, [90], seed=2)), cause)
     for target, count in ((86, 1), (80, 0)):
         made = kuiper.table(runs, target=target)
-        assert made.records()[0]["ended_early"] == sum(cause in note for note in made.notes) == count
+        assert made.records()[0]["ended_early"] == sum(cause in str(note) for note in made.notes) == count
 
 
 def test_the_mean_cost_is_marked_beyond_the_end_of_the_shortest_seed(tmp_path) -> None:
@@ -188,14 +189,14 @@ def test_a_method_with_one_candidate_is_named_as_not_tuned(tmp_path) -> None:
     cells = [{"selector": name, "batch_size": size} for name, size in (("random", 1), ("oort", 1), ("oort", 2))]
     loaded = kuiper.load(*(written(tmp_path, [90], **cell) for cell in cells))
     runs = Runs(loaded, [{key: str(one) for key, one in cell.items()} for cell in cells], {"over": "batch_size"})
-    [note] = [note for note in kuiper.table(runs).notes if "not tuned" in note]
+    [note] = [str(note) for note in kuiper.table(runs).notes if "not tuned" in str(note)]
     assert "random" in note and "oort" not in note
 
 
 def test_advice_at_a_budget_counts_the_runs_that_it_helps(tmp_path) -> None:
     runs = ended(kuiper.load(written(tmp_path, [90], selector="oort"), written(tmp_path, [50, 60, 90], selector="random")))
     for budget, advised, unranked in ((2, 0, 0), (4, 0, 1), (5, 1, 1), (9, 0, 1)):
-        notes = kuiper.table(runs, at=f"time:{budget}").notes
+        notes = list(map(str, kuiper.table(runs, at=f"time:{budget}").notes))
         assert ["1 of 2" in note for note in notes if "eval_at_time" in note] == [True] * advised
         assert sum("not ranked" in note and "oort" in note for note in notes) == unranked
     runs[1].config["conf"]["scores"] = ["client_models"]
@@ -235,5 +236,5 @@ def test_a_long_name_keeps_its_seed() -> None:
 
 @pytest.mark.parametrize("at, has_ended", [("time:100", False), ("time:100h", True)])
 def test_a_run_that_ended_within_the_budget_was_not_measured_early(study, at, has_ended) -> None:
-    notes = " ".join(kuiper.table(kuiper.load(*study["random"]), at=at).notes)
+    notes = " ".join(map(str, kuiper.table(kuiper.load(*study["random"]), at=at).notes))
     assert ("ended within" in notes, "measured before" in notes) == (has_ended, not has_ended)

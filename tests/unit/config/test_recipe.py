@@ -35,7 +35,7 @@ def confs(conf, overrides=(), **keys):
     """Return the resolved job_conf of each job that `check` accepts without a warning."""
     whole, lines = spec(conf, overrides, **keys), []
     jobs = composed(whole, True, lines.append)
-    assert not [line for line in lines if line.startswith("warning")] and not unused_values(whole, jobs)
+    assert not [line for line in lines if str(line).startswith("warning")] and not unused_values(whole, jobs)
     return [config["conf"] for _, config in jobs]
 
 

@@ -46,7 +46,7 @@ def test_flags_take_the_values_and_the_labels_of_the_study(spec):
     study = spec(flags, shared={"f": "${num_byzantine}"}, grid=ATTACKS | {"seed": [1, 2]})
     assert arguments(study) == [f"--seed {seed} --lr 0.1 --f 2 --set D --attack {name}" for name in ("off", "little") for seed in (1, 2)]
     lines = []
-    composed(study, progress=lambda line, host="": lines.append(line))
+    composed(study, progress=lambda line, host="": lines.append(str(line)))
     assert not [line for line in lines if "Theirs" in line]
     assert output("check", str(study.path)).count("Theirs does not get algorithm, model, num_workers, optimizer, rounds, validation") == 1
     assert [job["job_name"] for job in plan(study)] == [job.job_name for job in study.each()]

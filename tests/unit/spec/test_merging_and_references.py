@@ -32,7 +32,7 @@ def spec_of(folder: Path, parent: dict, child: dict | None = None, *overrides: s
 
 def lines_of(spec: Spec) -> list[str]:
     lines = list(spec.notes)
-    composed(spec, progress=lambda line, host="": lines.append(line))
+    composed(spec, progress=lambda line, host="": lines.append(str(line)))
     return lines
 
 

@@ -62,7 +62,7 @@ def test_real_processes_are_forked_and_trained_longer(tmp_path: Path) -> None:
     assert files(parent["run_dir"]) == before
     [ordinary], [fork] = kuiper.load(parent["run_dir"]), kuiper.load(same["run_dir"])
     both = kuiper.load(parent["run_dir"], changed["run_dir"])
-    assert any("parent-fork of parent@7" in note for note in both.notes) and "forked at step 7" in average(both)[1].title
+    assert any("parent-fork of parent@7" in str(note) for note in both.notes) and "forked at step 7" in average(both)[1].title
     fork.config["conf"]["seed"] += 1
     assert len(by_configuration([ordinary, fork])) == 2
 

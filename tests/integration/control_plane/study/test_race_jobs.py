@@ -54,7 +54,7 @@ def test_a_race_ignores_the_attack_that_defeats_a_method(tmp_path: Path) -> None
     said = " ".join(done.stdout.split())
     assert done.returncode == 0 and "no candidate learned (average: ipm (eps = 3))" in said, done.stdout + done.stderr
     assert "average: optimizer.lr 0.3" in said
-    notes = " ".join(kuiper.load("s").where({"aggregator": "median"}).notes)
+    notes = " ".join(map(str, kuiper.load("s").where({"aggregator": "median"}).notes))
     assert "median: lr" in notes and "average" not in notes
 
 

@@ -74,4 +74,4 @@ def test_a_private_search_says_what_epsilon_covers(tmp_path: Path) -> None:
     succeed("submit", str(write_spec(tmp_path, "s", conf, 0, mode="simulate", study={"search": search})), "--follow")
     runs = load("s")
     assert json.loads((runs[0].folder / "ps" / "privacy.json").read_text())["rounds"] == 4
-    assert any("privacy cost of tuning" in note for note in runs.notes)
+    assert any("privacy cost of tuning" in str(note) for note in runs.notes)

@@ -43,7 +43,7 @@ def test_only_the_winner_runs_beyond_tune_on(tmp_path: Path, strategy: dict) -> 
     assert list(steps.values()) == [8] * 6
     runs = kuiper.load("s")
     assert [run.config["conf"]["aggregator"].get("tau") for run in runs] == [None] * 2 + [5] * 4 and not runs.gaps
-    assert "seed 2" in " ".join(runs.notes) and "the lowest validation loss" in " ".join(runs.notes)
+    assert "seed 2" in " ".join(map(str, runs.notes)) and "the lowest validation loss" in " ".join(map(str, runs.notes))
     assert "seed 2" in Breakdown(runs, "num_byzantine").caption
     assert "7 runs are reused" in finish(tmp_path, CONF, study)
 
@@ -70,7 +70,7 @@ def test_a_search_counts_and_shows_the_runs_that_it_needs(tmp_path: Path) -> Non
     gate.touch()
     assert manager("submit", spec([1, 2, 3], 4)).returncode == manager("stop", "s", "--grace", "0").returncode == 0
     runs = kuiper.load("s")
-    assert "has not ended" in " ".join(runs.notes)  # The gate has kept the new candidates from ending.
+    assert "has not ended" in " ".join(map(str, runs.notes))  # The gate has kept the new candidates from ending.
     assert [run.folder for run in runs][:2] == before and len(runs) + len(runs.gaps) == 6
     assert manager("report", "s", "-o", str(tmp_path / "report.md")).returncode == 0
     assert manager("collect", "s", "--artifact", str(tmp_path / "b.zip")).returncode == 100
@@ -80,7 +80,7 @@ def test_captions_say_once_where_each_method_was_tuned(tmp_path: Path) -> None:
     search = {"space": {"optimizer.lr": [0.1, 0.2]}, "tune_on": {"num_byzantine": [2]}}
     said = finish(tmp_path, CONF, {"grid": {"aggregator": ["median", "bulyan"], "num_byzantine": [1, 2]}, "search": search})
     runs = kuiper.load("s")
-    for text in (said, Breakdown(runs, "num_byzantine").caption, " ".join(kuiper.table(runs).notes)):
+    for text in (said, Breakdown(runs, "num_byzantine").caption, " ".join(map(str, kuiper.table(runs).notes))):
         assert re.findall(r"(median|bulyan)[^;\n]*(?:,|\(chosen) at [A-Za-z ]+ (\d)", text) == [("median", "2"), ("bulyan", "1")], text
     assert "%" not in said.partition("has ended")[2]
 

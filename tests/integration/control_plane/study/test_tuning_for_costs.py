@@ -51,7 +51,7 @@ def test_the_cheapest_candidate_that_reaches_the_target_wins(tmp_path: Path) -> 
         saved = 1 - costs(8)["time_to_target"] / costs(80)["time_to_target"]
         for runs in (tuned, searched):
             assert [run.config["conf"]["algorithm"]["local_steps"] for run in runs] == [winner] * 2
-            notes = [note for note in runs.notes if "by: time_to_target" in note]
+            notes = [str(note) for note in runs.notes if "by: time_to_target" in str(note)]
             assert ["local_steps 8 " in note and f"{saved:.0%}" in note for note in notes] == ([] if by else [True])
 
 

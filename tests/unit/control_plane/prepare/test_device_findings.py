@@ -51,7 +51,7 @@ def write(folder: Path, device: str = "auto", **keys: Any) -> Path:
 def warnings(path: Path, about: str = "will use the CPU") -> list[str]:
     lines: list[str] = []
     spec = load(path)
-    submit(spec, spec.mode == "simulate", lambda line, host="": lines.append(line), start=False)
+    submit(spec, spec.mode == "simulate", lambda line, host="": lines.append(str(line)), start=False)
     return [line for line in lines if about in line]
 
 

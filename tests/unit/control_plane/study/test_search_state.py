@@ -135,7 +135,7 @@ def test_with_a_target_the_fastest_candidate_wins_and_not_the_one_that_overshoot
     state = search({"state": "SUCCEEDED", "scores": {10: 90.5}, "early_end": AT_TARGET}, complete(89, 97), stop_at=stop_at)
     shown, _ = tuning_grids(state, DisplayNames())[0].rows[0][-1]
     assert (shown == "not reached; validation accuracy 97.00%") == (stop_at == {"validation_top_1": 99})
-    doubts = [line for line in tuning_notes(state, DisplayNames()) if "edge" not in line and said in line]
+    doubts = [line for line in tuning_notes(state, DisplayNames()) if "edge" not in str(line) and said in str(line)]
     assert state.choices[""].chosen == RATES[chosen] and len(doubts) == 1
 
 
@@ -147,7 +147,7 @@ def test_by_time_the_first_evaluation_at_the_target_counts_or_else_the_last_scor
 
 def test_a_candidate_with_a_failed_run_is_named_with_its_log(search):
     state = search(broken("FAILED", "ps: exit code 1: ValueError"), complete(70, 80))
-    assert sum("failed run" in note and "1 of 2" in note for note in tuning_notes(state, DisplayNames())) == 1
+    assert sum("failed run" in str(note) and "1 of 2" in str(note) for note in tuning_notes(state, DisplayNames())) == 1
 
 
 def test_a_method_is_called_by_its_label(search):
