@@ -5,13 +5,10 @@ import os
 from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kuiper.files.user_paths import expanded
 from kuiper.results.preprocessing import PREPROCESSING, preprocessing_file
-
-if TYPE_CHECKING:
-    from kuiper.spec.job import Spec
 
 FOLDER = "weights"
 """Folder of such files in a snapshot of the code."""
@@ -56,12 +53,11 @@ def staged_name(record: Mapping[str, str]) -> str:
     return f"{FOLDER}/{record['digest']}{Path(record['file']).suffix}"
 
 
-def staged_weights(specs: Sequence[Spec]) -> dict[str, Path]:
-    """Return the files that some jobs start from, by their names in a snapshot."""
-    records = [weights_record(beside_spec(spec.job_conf.get("init_from"), spec.path.parent)) for spec in specs]
+def staged_weights(confs: Sequence[Mapping[str, Any]], parents: Sequence[Mapping[str, Any]]) -> dict[str, Path]:
+    """Return the files that some resolved jobs and forks start from, by their names in a snapshot."""
+    records = [weights_record(conf.get("init_from")) for conf in confs]
     files = {staged_name(record): Path(record["file"]) for record in records if record}
     beside = {str(Path(name).with_name(PREPROCESSING)): preprocessing_file(file) for name, file in files.items()}
-    parents = [spec.parent for spec in specs if spec.parent]
     files |= {f"{parent_folder(one)}/{file.name}": file for one in parents for file in Path(one["folder"]).iterdir()}
     return files | {name: file for name, file in beside.items() if file}
 

@@ -32,6 +32,7 @@ from kuiper.cluster.hosts.host import Host
 from kuiper.cluster.hosts.parallel import in_parallel
 from kuiper.cluster.paths import absolute
 from kuiper.cluster.prepare.own_modules import path_module_files
+from kuiper.config.compose import attempt
 from kuiper.errors import HostError, KuiperError
 from kuiper.identity.code_digest import LAYOUT, MANIFEST, contents_of, digest_of, file_digest
 from kuiper.kinds.private_files import readers
@@ -288,7 +289,9 @@ def snapshot_of(spec: Spec) -> Snapshot:
     Raises:
         SpecError: see `project_of`.
     """
-    weights = {} if spec.is_script else staged_weights(spec.each())
+    jobs = [] if spec.is_script else spec.each()
+    confs = [attempt(job, simulate=True)[0] for job in jobs if job.job_conf.get("init_from")]
+    weights = staged_weights(confs, [job.parent for job in jobs if job.parent])
     if not has_work_folder(spec):
         snapshot = _pack_project(weights, "", absolute(spec.log_path))
         return replace(snapshot, project_git=_project_state(spec.path, snapshot))

@@ -6,13 +6,14 @@ import pytest
 import torch
 import yaml
 
+from kuiper.cluster.prepare.code import snapshot_of
 from kuiper.cluster.prepare.compose import composed
 from kuiper.config.compose import compose
 from kuiper.config.load import load
 from kuiper.data import Dataset
 from kuiper.data.clients import natural, with_client_map
 from kuiper.files.traces import capacities
-from kuiper.spec.weights import staged_weights
+from kuiper.spec.weights import staged_name
 
 CONF = {"algorithm": {"fedavg": {"clients_per_round": 2}}, "num_workers": 2, "dataset": "iris", "model": "softmax", "rounds": 1}
 
@@ -36,9 +37,17 @@ def test_a_relative_path_starts_at_the_spec(group, choice, parameter, tmp_path):
     assert compose(project(tmp_path, {group: choice} | model))["conf"][group][parameter] == str(tmp_path / "files" / "input")
 
 
-def test_initial_weights_beside_the_spec_are_found_and_staged(tmp_path):
-    spec = project(tmp_path, {"init_from": "files/input"})
-    assert [Path(compose(spec)["job"]["weights"]["file"])] == [*staged_weights([spec]).values()] == [tmp_path / "files" / "input"]
+@pytest.mark.parametrize("written", ["files/input", "${oc.env:FOLDER}/input", "files/seed${seed}", "files/${model}"])
+def test_initial_weights_beside_the_spec_are_found_and_staged(written, tmp_path, monkeypatch):
+    monkeypatch.setenv("FOLDER", str(tmp_path / "files"))
+    spec = project(tmp_path, {"init_from": written, "seed": [1, 2]}, "input")
+    for name in ("seed1", "seed2", "softmax"):
+        (tmp_path / "files" / name).write_text(name)
+    staged = snapshot_of(spec).contents
+    for seed, job in enumerate(spec.each(), 1):
+        name = Path(written).name.replace("${seed}", str(seed)).replace("${model}", "softmax")
+        weights = compose(job)["job"]["weights"]
+        assert Path(weights["file"]) == tmp_path / "files" / name and staged[staged_name(weights)] == name.encode()
 
 
 def test_a_trace_in_data_is_read_from_each_hosts_copy(tmp_path, monkeypatch):
