@@ -161,7 +161,7 @@ def _describe_call(function: Any, args: tuple[Any, ...], kwargs: Mapping[str, An
         forward = getattr(function, "forward", None)
         kind = type(getattr(forward, "__self__", function))
         name = f"{kind.__module__}.{kind.__qualname__}.{'forward' if forward else '__call__'}"
-    keywords = [f"{key}={repr(each) if isinstance(each, str) else _describe(each)}" for key, each in kwargs.items()]
+    keywords = [f"{key}={_describe(each)}" for key, each in kwargs.items()]
     return f"{name}({', '.join([*map(_describe, args), *keywords])})"
 
 

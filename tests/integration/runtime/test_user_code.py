@@ -50,9 +50,9 @@ FAULTS = {
         "at faulty.py:8 in forward: return self.head(x)",
         "kuiper called model: faulty.Net.forward(float32[8, 4])"]),
     "constructor": ("model", {"_target_": "faulty.Net", "inputs": "four"}, "TypeError", [
-        "at faulty.py:6 in __init__: self.head = Head(inputs, 3)", "kuiper called faulty.Net(inputs='four')"]),
+        "at faulty.py:6 in __init__: self.head = Head(inputs, 3)", "kuiper called faulty.Net(inputs=str)"]),
     "dataset": ("dataset", {"_target_": "faulty.data", "root": "there"}, "KeyError", [
-        'at faulty.py:11 in data: return {"here": (part, part)}[root]', "kuiper called faulty.data(root='there')"]),
+        'at faulty.py:11 in data: return {"here": (part, part)}[root]', "kuiper called faulty.data(root=str)"]),
     "sample": ("dataset", {"_target_": "faulty.samples"}, "SpecError", [
         "at faulty.py:20 in __getitem__: def __getitem__(self, index): return [][index]"]),
     "loss": ("loss", {"_target_": "faulty.loss"}, "RuntimeError", [
@@ -111,6 +111,7 @@ def fail(*args, **kwargs):
 @pytest.mark.parametrize("args, kwargs, shown", [
     ((torch.nn.ReLU(), (torch.ones(32, 64), torch.ones(32).long())), {"node": 3}, "ReLU, (float32[32, 64], int64[32]), node=3"),
     ((UserDict(ids=np.ones((2, 3), "uint8"), text=["private"]),), {}, "{'ids': uint8[2, 3], 'text': [str]}"),
+    ((), {"hf_token": "private"}, "hf_token=str"),
     (([0] * 1000, torch.empty(2, device="meta")), {"key": None}, "[0, 0, 0, 0, 0, 0, ... 994 more], float32[2]@meta, key=None"),
 ])
 def test_the_description_of_a_call(args, kwargs, shown):
