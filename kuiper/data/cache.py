@@ -14,6 +14,7 @@ from typing import Any
 
 import numpy as np
 
+from kuiper._base.user_code import failed_call
 from kuiper.agent.fingerprint import cache_digests
 from kuiper.data.progress import Progress
 from kuiper.data.source import digest_of
@@ -128,6 +129,8 @@ def cached(settings: Sequence[object], state: str, build: Callable[[Entry], None
             _evict(home.parent, limit)
             return entry
     except OSError as error:
+        if failed_call(error):
+            raise
         raise SpecError(f"cannot write the cache in {home.parent}: {error}", _REMEDY, key="dataset") from error
 
 
