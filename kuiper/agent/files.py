@@ -8,7 +8,7 @@ import pwd
 import re
 import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -203,6 +203,15 @@ def first_error(folder: str, since: int = 0, killed: bool = False) -> str | None
             return line.strip()
     messages = [text for text in map(_error_text, lines) if text]
     return messages[-1].strip()[-500:] if messages else None
+
+
+def without_secrets(error: str | None, secrets: Mapping[str, str]) -> str | None:
+    """Return an error with `${oc.env:NAME}` in place of each secret that it quotes. Reports show this text."""
+    names = {value: name for name, value in secrets.items() if value}
+    if not (error and names):
+        return error
+    quoted = "|".join(map(re.escape, sorted(names, key=len, reverse=True)))
+    return re.sub(quoted, lambda found: "${oc.env:%s}" % names[found[0]], error)
 
 
 def _error_text(line: str) -> str:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from . import timeouts
 from .budget import Budget
 from .cards import NO_CARD, Reading
-from .files import first_error, has, read, remove, rotate, say, write
+from .files import first_error, has, read, remove, rotate, say, without_secrets, write
 from .folders import (
     Taken,
     claim,
@@ -302,7 +302,7 @@ class Supervisor:
     def _error(self, logged: int, code: int) -> str | None:
         if self.interrupted == "duration":
             return "limits.duration (%g s) is over" % (self.order["duration"] or 0)
-        return first_error(self.folder, logged, killed=code == -signal.SIGKILL)
+        return without_secrets(first_error(self.folder, logged, killed=code == -signal.SIGKILL), self.secrets)
 
     def _wait(self, pid: int) -> tuple[int, str]:
         """Wait for the end of the process, and do the periodic work meanwhile. Return its code, and why it hung."""

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, TextIO
 from kuiper._base.termination import TerminationRequest
 from kuiper._base.user_code import is_debugger_quit
 from kuiper.agent import files, folders, processes
-from kuiper.agent.files import first_error
 from kuiper.agent.grace import grace_of, is_still_saving
 from kuiper.api.in_process import interpreter
 from kuiper.api.in_process.post_mortem import causes
@@ -78,6 +77,7 @@ def run(job: Job, spec_folder: Path, quiet: bool = False, is_command: bool = Fal
     `is_command` is True if this process ends with the job.
     """
     folder, started = _folder(job), time.time()
+    secrets = files.read(str(folder), "secrets.json") or {}
     reason, code, failure = "finished", 0, None
     with open(folder / "log", "a") as log:
         try:
@@ -93,7 +93,8 @@ def run(job: Job, spec_folder: Path, quiet: bool = False, is_command: bool = Fal
                 with redirect_stderr(log):
                     code = report_error(failure, folder, folder.name)
         finally:
-            folders.write_end(str(folder), reason, code, first_error(str(folder)), 1, started, tries=1)
+            message = files.without_secrets(files.first_error(str(folder)), secrets)
+            folders.write_end(str(folder), reason, code, message, 1, started, tries=1)
             for name in ("proc.json", "agent.lock"):  # this process lives on, and the run must not count as alive
                 (folder / name).unlink(missing_ok=True)
     if failure is not None:

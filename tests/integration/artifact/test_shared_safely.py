@@ -144,6 +144,34 @@ def test_a_report_has_the_reference_where_an_error_quotes_the_value(monkeypatch)
     assert "ValueError: ${oc.env:HOOK}" in Path("report.html").read_text() and "made-up" not in Path("report.html").read_text()
 
 
+def test_a_report_has_the_reference_where_an_error_quotes_a_secret(monkeypatch):
+    monkeypatch.setenv("HF_TOKEN", "made-up-token")
+    Path("main.py").write_text("import sys\nprint('acc 50')\nif sys.argv[1] == '2':\n    raise ValueError('key%3D' + sys.argv[-1])\n")
+    script = SCRIPT | {"command": "python main.py ${seed}", "flags": {"token": "${oc.env:HF_TOKEN}"}}
+    submitted("job", {"script": script, "seed": [1, 2]}, code=100)
+    says("report", "job", "-o", "report.html")
+    assert "key%3D${oc.env:HF_TOKEN}" in Path("report.html").read_text() and "made-up" not in Path("report.html").read_text()
+
+
+def test_a_failed_call_shows_its_own_error_and_records_no_secret(monkeypatch):
+    monkeypatch.setenv("HF_TOKEN", "made-up-token")
+    Path("mine.py").write_text("def step(model, batch, token):\n    open('absent.txt')\n")
+    step = {"_target_": "mine.step", "token": "${oc.env:HF_TOKEN}"}
+    submitted("job", CONF | {"train_step": step, "task": "classification", "seed": [1, 2]}, allow=["mine"], code=100)
+    assert [json.loads(path.read_text())["type"] for path in Path("logs/job").rglob("error.json")] == ["FileNotFoundError"] * 2
+    assert [path for path in Path("logs/job").rglob("*") if path.is_file() and b"made-up" in path.read_bytes()] == []
+
+
+def test_a_job_in_this_process_records_the_reference_of_a_secret(monkeypatch):
+    monkeypatch.setenv("HF_TOKEN", "made-up-token")
+    Path("refusing.py").write_text("def net(token):\n    raise LookupError(token)\n")
+    conf = CONF | {"model": {"_target_": "refusing.net", "token": "${oc.env:HF_TOKEN}"}}
+    with pytest.raises(LookupError, match="made-up-token"):
+        kuiper.simulate({"job_name": "job", "allow": ["refusing"], "job_conf": conf}, in_process=True)
+    [ended] = Path("logs/job").rglob("exit.json")
+    assert "LookupError: ${oc.env:HF_TOKEN}" in ended.read_text() and "made-up" not in ended.read_text()
+
+
 def readable_by_others(top):
     """Return the files below a folder that another user can read."""
     files = [path for path in top.rglob("*") if path.is_file() and path.stat().st_mode & 0o044]
