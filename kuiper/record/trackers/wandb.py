@@ -42,7 +42,7 @@ from kuiper.results import degraded
 from kuiper.results.caveats import LABELS, caveat_lines, caveats_in
 from kuiper.results.early_end import early_end_in, early_end_text, is_paused
 from kuiper.results.stored_variables import with_references
-from kuiper.results.variables import for_trackers, shared_config
+from kuiper.results.variables import for_trackers, shared_config, without_values
 from kuiper.results.wandb_run import (
     OFFLINE_RUNS,
     STATE,
@@ -196,7 +196,7 @@ class Wandb:
         if found or set(LABELS) & set(self._run.tags or ()):
             for label in LABELS:
                 self._tag(label, label in found)
-            self._run.summary["caveats"] = "; ".join(caveat_lines(found))
+            self._run.summary["caveats"] = without_values("; ".join(caveat_lines(found)), self._config)
 
     def _mark_early_end(self) -> None:
         """Keep the last score of a paused or early ended run from passing for that of a full run."""
