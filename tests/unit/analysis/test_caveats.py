@@ -134,3 +134,18 @@ def test_wandb_gets_a_tag_and_a_summary(seeds: list[Path], monkeypatch: pytest.M
         assert "unchecked" not in tracker._run.tags and tracker._run.summary["caveats"] == ""
     finally:
         tracker.close(failed=False)
+
+
+def test_wandb_gets_the_reference_where_a_caveat_quotes_a_variable(seeds: list[Path], monkeypatch: pytest.MonkeyPatch) -> None:
+    from kuiper.record.trackers import wandb
+
+    monkeypatch.setenv("WANDB_MODE", "offline")
+    monkeypatch.setenv("WANDB_ERROR_REPORTING", "false")
+    config = load_curves(seeds[2:])[0].runs[0].config
+    config["conf"]["train_step"], config["job"]["references"] = {"note": REASON}, {"train_step.note": "${oc.env:NOTE}"}
+    tracker = wandb.start(seeds[2] / "ps", config)
+    try:
+        tracker.log(10, {"test/clock": 1.0, "test/top_1": 20.0}, 0.0)
+        assert tracker._run.summary["caveats"] == "unchecked: ${oc.env:NOTE}"
+    finally:
+        tracker.close(failed=False)
