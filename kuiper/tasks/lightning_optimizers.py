@@ -55,7 +55,7 @@ def configured(model: Any) -> tuple[torch.optim.Optimizer, list[SchedulerConfig]
     remedy = "set `optimizer` in the spec, or use several optimizers in a `local_update`"
     if not defines(model, "configure_optimizers"):
         raise SpecError(f"is not set, and {type(model).__name__} has no configure_optimizers", remedy, key="optimizer")
-    with without_trainer(model, REMEDY):
+    with without_trainer(model, REMEDY, {"current_epoch": 0, "global_step": 0}):
         result = model.configure_optimizers()
     match result:
         case [{"optimizer": _} as options] | ({"optimizer": _} as options):

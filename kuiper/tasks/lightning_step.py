@@ -14,12 +14,12 @@ from kuiper._base.signatures import signature
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import is_number
 from kuiper.tasks.notices import announce_once, warn_once
-from kuiper.tasks.without_trainer import defines, without_trainer
+from kuiper.tasks.without_trainer import counters, defines, without_trainer
 
 log = logging.getLogger(__name__)
 
 VALIDATION_LOSS = re.compile(r"val(id|idation)?[_/. -]?loss|loss[_/. -]?val(id|idation)?", re.IGNORECASE)
-_REMEDY = "use batch_idx of training_step, which counts the steps or rounds, and pass other numbers to the model"
+_REMEDY = "use self.current_epoch or self.global_step, and pass other numbers to the model"
 _HOOKS = (
     "setup",
     "teardown",
@@ -41,13 +41,14 @@ _HOOKS = (
 def lightning(model: Any, batch: Any, step: int) -> dict[str, Any]:
     """Return the loss and the logged numbers of `training_step`; in eval mode, the loss of `validation_step`."""
     model = getattr(model.training_step, "__self__", model)  # The module itself, where a task passes a stand-in.
+    known = counters(model, step, is_taken=not model.training)
     if not model.training and defines(model, "validation_step"):
-        with _hook_results(model, model.validation_step, batch, 0) as (logged, returned):
+        with _hook_results(model, model.validation_step, batch, 0, known) as (logged, returned):
             if (loss := _validation_loss(model, logged, returned)) is not None:
                 return {"loss": loss}
     if not model.training:
         _announce_test_loss(model, "the loss of training_step")
-    with _hook_results(model, model.training_step, batch, step - 1) as (logged, returned):
+    with _hook_results(model, model.training_step, batch, step - 1, known) as (logged, returned):
         if returned is None:
             return {"loss": _skipped_batch(model)}
         values = {name.removeprefix("train_").removeprefix("train/"): _value(each) for name, each in logged.items()}
@@ -101,7 +102,9 @@ def _value(logged: Any, whole_call: bool = False) -> Any:
 
 
 @contextmanager
-def _hook_results(model: Any, hook: Any, batch: Any, index: int) -> Iterator[tuple[dict[str, Any], Any]]:
+def _hook_results(
+    model: Any, hook: Any, batch: Any, index: int, known: Mapping[str, int]
+) -> Iterator[tuple[dict[str, Any], Any]]:
     """Call a hook, and yield what it logs and what it returns, as a dict or None.
 
     The module's torchmetrics objects are reset afterwards, because the next call may be that of another node.
@@ -110,7 +113,7 @@ def _hook_results(model: Any, hook: Any, batch: Any, index: int) -> Iterator[tup
     vars(model)["log"] = lambda name, value, *args, **options: logged.update({name: value})
     vars(model)["log_dict"] = lambda dictionary, *args, **options: logged.update(dictionary.items())
     try:
-        with without_trainer(model, _REMEDY):
+        with without_trainer(model, _REMEDY, known):
             result = hook(batch, index) if len(signature(hook).parameters) > 1 else hook(batch)
         yield logged, dict(result) if isinstance(result, Mapping) else None if result is None else {"loss": result}
     finally:

@@ -100,3 +100,15 @@ def test_a_run_of_qfedavg_with_the_mean_local_loss_is_recognised(tmp_path, rules
     algorithm = {"_target_": "kuiper.algorithms.federated.QFedAvg", "q": q}
     faults = corrections.faults_of(StoredRun(tmp_path, {"job": {"rules": rules}, "conf": {"algorithm": algorithm}}))
     assert [fault.is_certain and "qfedavg" in fault.sentence for fault in faults] == [True] * is_affected
+
+
+@pytest.mark.parametrize(("rules", "line", "is_affected"), [
+    ("0.12.0", "beta = self.current_epoch / 5", True), ("0.12.0", "beta = 1", False), ("0.13.0", "beta = self.global_step", False),
+])
+def test_a_lightning_module_that_reads_a_counter_is_recognised(tmp_path, rules, line, is_affected):
+    (tmp_path / ".code/abc/spec").mkdir(parents=True)
+    (tmp_path / ".code/abc/spec/lit.py").write_text(line)
+    (run_dir := tmp_path / "job/run").mkdir(parents=True)
+    (run_dir / "code.json").write_text('{"digest": "abc"}')
+    faults = corrections.faults_of(StoredRun(run_dir, {"job": {"rules": rules}, "conf": {"train_step": "lightning"}}))
+    assert sum("current_epoch" in fault.sentence for fault in faults) == is_affected

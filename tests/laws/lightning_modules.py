@@ -147,6 +147,17 @@ class Reading(Net):
         return self.loss(batch)
 
 
+class WarmingUp(Net):
+    """Scales its training and validation loss by a counter."""
+
+    def __init__(self, counter):
+        super().__init__()
+        self.counter = counter
+
+    def loss(self, batch):
+        return super().loss(batch) * (1 - 0.8 ** getattr(self, self.counter))
+
+
 class Configuring(Net):
     def __init__(self, lazily):
         super().__init__()

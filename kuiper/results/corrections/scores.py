@@ -10,6 +10,7 @@ from kuiper.results.scoring_plan import OWN, ScoringPlan
 from kuiper.results.script_scores import is_numbered
 
 _IGNORES = re.compile(r"ignore_index|-100\b")
+_COUNTERS = re.compile(r"\.(current_epoch|global_step)\b")
 _SUMS = re.compile(r"""reduction\s*=\s*["']sum|size_average\s*=\s*False""")
 
 
@@ -25,6 +26,11 @@ def summed_test_loss(run: StoredRun) -> Affected:
     is_own = not loss.get("_target_", "torch.").startswith("torch.") and loss.get("reduction") != "sum"
     is_scored = is_own or (own_step(run) == "train_step" and not run.choice("evaluate"))
     return POSSIBLY if is_scored and any(map(_SUMS.search, run.used_sources())) else NO
+
+
+def constant_counters(run: StoredRun) -> Affected:
+    is_lightning = run.conf.get("train_step") == "lightning"
+    return POSSIBLY if is_lightning and any(map(_COUNTERS.search, run.used_sources())) else NO
 
 
 def counted_unchanged_weights(run: StoredRun) -> Affected:

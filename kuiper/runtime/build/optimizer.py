@@ -6,7 +6,6 @@ from collections.abc import Callable
 from kuiper import registry
 from kuiper.config.bounds.ending import NEEDS_SERVER, private_reason
 from kuiper.config.bounds.own_step import LIGHTNING_OPTIMIZER, is_constant
-from kuiper.config.bounds.peer_rounds import round_key
 from kuiper.config.bounds.schedule import step_every, stretched
 from kuiper.errors import SpecError
 from kuiper.learner import FlatModel, Learner
@@ -65,9 +64,7 @@ def build_schedule(
     inner = optimizer.optimizer if isinstance(optimizer, SplitOptimizer) else optimizer
     rates = _rates_of_update(model) if model.step.facts.gives_update else getattr(inner, "learning_rates", [inner.lr])
     if of_lightning:
-        in_rounds = registry.unit(conf) == "round" or round_key(conf["algorithm"])
-        found = torch_objects.lightning_schedule(model, rates, steps, None if in_rounds else per_epoch)
-        made = found or settings.factory("schedule")
+        made = torch_objects.lightning_schedule(model, rates, steps) or settings.factory("schedule")
     else:
         made = torch_objects.schedule(group, settings.allow, rates, steps, per_epoch, model.task.leading)
     if isinstance(made, Plateau):

@@ -33,7 +33,7 @@ from kuiper.tasks.custom import Custom, LossFunction
 from kuiper.tasks.lightning_optimizers import REMEDY, SchedulerConfig, configured
 from kuiper.tasks.lightning_step import VALIDATION_LOSS
 from kuiper.tasks.notices import announce_once, warn_once
-from kuiper.tasks.without_trainer import without_trainer
+from kuiper.tasks.without_trainer import EPOCH_LENGTH, counters, without_trainer
 
 Conf = Mapping[str, Any]
 
@@ -143,9 +143,10 @@ def own_function(key: str, conf: Conf, allow: Sequence[str]) -> partial[Any]:
 
 
 def lightning_schedule(
-    model: FlatModel, learning_rates: Sequence[float], steps: int, steps_per_epoch: float | None
+    model: FlatModel, learning_rates: Sequence[float], steps: int
 ) -> Callable[[int, int], float] | None:
     """Build a schedule from the schedulers of `configure_optimizers`; None without any. A round counts as an epoch."""
+    steps_per_epoch = getattr(model.module, EPOCH_LENGTH)
     module, per_epoch = model.module, steps_per_epoch or 1
     optimizer, configs = configured(module)
     if not configs:
@@ -164,12 +165,15 @@ def lightning_schedule(
             warn_once(module, f"{text}; set `schedule` with `step_every` in the spec")
     steppers = [(each, stepper(each.scheduler)) for each in sorted(configs, key=lambda each: each.interval == "epoch")]
 
+    known = counters(module, 1)
+
     def advance(step: int) -> None:
+        known.update(counters(module, step, is_taken=True))
         for config, step_scheduler in steppers:
             for _ in range(config.calls_after(step, per_epoch)):
                 step_scheduler(step)
 
-    with without_trainer(module, REMEDY):
+    with without_trainer(module, REMEDY, known):
         return scheduler_factors(configs[0].scheduler, optimizer, learning_rates, steps, 1, advance)
 
 

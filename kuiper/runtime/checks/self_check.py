@@ -44,7 +44,7 @@ from kuiper.learner.user_code.given_optimizer import Keeping
 from kuiper.learner.user_code.short_data import succeeds_on_short_data
 from kuiper.learner.user_code.steps import UserStep, UserUpdate
 from kuiper.models.state_file import load_state, restore
-from kuiper.runtime.build.model import build_learner, build_model, build_module, offered
+from kuiper.runtime.build.model import build_learner, build_model, module_for
 from kuiper.runtime.build.optimizer import build_optimizer, count_steps
 from kuiper.runtime.build.settings import Settings, Site
 from kuiper.runtime.build.torch_objects import is_torch_optimizer
@@ -221,8 +221,7 @@ class _Runs:
         return _Trial(settings, model, clean)
 
     def _module(self) -> nn.Module:
-        data = self._clean.data
-        module = build_module(self._settings, data.shape, data.classes, offered(self._settings.conf, data))
+        module = module_for(self._settings, self._clean.data)
         self._modules.add(module)
         return module
 

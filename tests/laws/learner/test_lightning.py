@@ -133,16 +133,27 @@ def test_a_batch_is_skipped_as_under_a_trainer(tmp_path, caplog):
     assert "returned None" in message
 
 
-@pytest.mark.parametrize(("name", "arguments", "counter"), [
-    ("Reading", {"attribute": "current_epoch"}, "current_epoch"),
-    ("Configuring", {"lazily": True}, "global_step"),
+@pytest.mark.parametrize(("name", "arguments"), [
+    ("WarmingUp", {"counter": "current_epoch"}),
+    ("WarmingUp", {"counter": "global_step"}),
+    ("Configuring", {"lazily": True}),
 ])
-def test_reading_a_counter_warns_once(name, arguments, counter, tmp_path, caplog):
+def test_counters_advance_as_under_a_trainer(name, arguments, tmp_path, caplog):
     properties = dict(vars(mine.lightning.LightningModule))
-    Job(tmp_path, name, **arguments).run()
-    [message] = messages(caplog)
-    assert f"{counter} stays 0" in message
+    Job(tmp_path, name, {"self_check": True}, **arguments).assert_like_trainer()
+    assert not messages(caplog)
     assert vars(mine.lightning.LightningModule) == properties
+
+
+def test_a_round_is_an_epoch_and_has_no_global_step(tmp_path, caplog):
+    federated = {"algorithm": {"fedavg": {"local_steps": PER_EPOCH}}, "steps": None, "rounds": EPOCHS, "optimizer": "sgd", "self_check": True}
+    rounds = Job(tmp_path, "WarmingUp", federated, counter="current_epoch").run()
+    steps = Job(tmp_path, "WarmingUp", {"optimizer": "sgd"}, counter="current_epoch").run()
+    torch.testing.assert_close(weights(rounds), weights(steps))
+    assert not messages(caplog)
+    Job(tmp_path, "Reading", federated, attribute="global_step").run()
+    [message] = messages(caplog)
+    assert "global_step stays 0" in message
 
 
 def test_using_the_trainer_gives_a_remedy_that_works(tmp_path):
@@ -150,7 +161,7 @@ def test_using_the_trainer_gives_a_remedy_that_works(tmp_path):
         Job(tmp_path, "Configuring", lazily=False).run()
     assert events(Job(tmp_path, "Configuring", {"optimizer": "sgd", "schedule": "cosine"}, lazily=False).run(), "step")
     batch = mine.points()["train"][:4]
-    with pytest.raises(SpecError, match="(?s)uses self.trainer.*batch_idx"):
+    with pytest.raises(SpecError, match="(?s)uses self.trainer.*self.current_epoch"):
         lightning(mine.Reading("trainer"), batch, 3)
     assert lightning(mine.Reading("trainer", guarded=True), batch, 3)["loss"] > 0
 
