@@ -15,6 +15,7 @@ from kuiper.boundary.facts import StepFacts, Work
 from kuiper.learner.node_states import NodeStates
 from kuiper.learner.tally import Tally
 from kuiper.tasks import Task
+from kuiper.tasks.accumulation import weighted
 
 
 class Model(Protocol):
@@ -79,10 +80,12 @@ class Step:
     def late_trial(self, inputs: Any, targets: Any) -> None:
         """Make more calls, up to one after a warm-up, if they can differ. The caller restores the module's tensors."""
 
-    def backward(self, model: Model, inputs: Any, targets: Any, each: list[Tensor] | None) -> Tensor:
+    def backward(
+        self, model: Model, inputs: Any, targets: Any, each: list[Tensor] | None, weight: Tensor | None = None
+    ) -> Tensor:
         """Add the gradients of a batch to `.grad`, and return its loss. `each` gets the losses of its samples."""
         outputs = model.forward(inputs)
-        loss = model.task.loss(outputs, targets)
+        loss = weighted(model.task.loss(outputs, targets), weight)
         if each is not None:
             each.append(model.task.losses(tree_map_only(Tensor, Tensor.detach, outputs), targets))
         (loss if model.accumulation == 1 else loss / model.accumulation).backward()

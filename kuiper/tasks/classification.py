@@ -65,6 +65,10 @@ class Classification(ClassTask):
     def loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
         return self._functions.mean(outputs, flat_labels(targets))
 
+    def loss_divisor(self, targets: torch.Tensor) -> torch.Tensor | None:
+        skips_labels = self._functions in (LOSSES["cross_entropy"], LOSSES["nll"]) and not targets.is_floating_point()
+        return (targets >= 0).sum() if skips_labels else None
+
     def vmapped_loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
         return self._functions.vmapped(outputs, flat_labels(targets))
 

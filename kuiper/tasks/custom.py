@@ -14,6 +14,7 @@ from torch.utils._pytree import tree_leaves, tree_map_only
 
 from kuiper._base.score import Score
 from kuiper._base.user_code import call_user
+from kuiper.data import IGNORED
 from kuiper.errors import SpecError
 from kuiper.tasks.calling import select
 from kuiper.tasks.classification import Classification
@@ -85,6 +86,20 @@ class Custom(Task):
             return call_user("loss", self._loss, outputs, targets)
         with self.scored_as.following_loss(LossCall(self._loss, outputs, self.predictions_in(outputs), targets)):
             return call_user("loss", self._loss, outputs, targets)
+
+    def loss_divisor(self, targets: Any) -> Tensor | None:
+        loss = self._loss
+        if type(loss) in (nn.CrossEntropyLoss, nn.NLLLoss):
+            options = {name: getattr(loss, name) for name in ("weight", "ignore_index", "reduction")}
+        elif getattr(loss, "func", loss) in (nn.functional.cross_entropy, nn.functional.nll_loss):
+            options = getattr(loss, "keywords", {})
+        else:
+            return None
+        if options.get("reduction", "mean") != "mean" or targets.is_floating_point():
+            return None
+        labels, weight = targets.long(), options.get("weight")
+        counted = labels != options.get("ignore_index", IGNORED)
+        return counted.sum() if weight is None else (weight.to(labels.device)[labels * counted] * counted).sum()
 
     def losses(self, outputs: Any, targets: Any) -> Tensor:
         """Return the loss of each sample, or the batch loss for all if it has no value for a single sample."""

@@ -42,6 +42,9 @@ class Language(PredictionTask):
         losses, counted = _by_position(outputs, targets)
         return losses.sum() / counted.sum().clamp(min=1)
 
+    def loss_divisor(self, targets: torch.Tensor) -> torch.Tensor:
+        return (targets != IGNORED).sum()
+
     def sums(self, outputs: torch.Tensor, targets: torch.Tensor) -> dict[str, Any]:
         losses, counted = _by_position(outputs, targets)
         right = (outputs.argmax(2) == targets) & counted

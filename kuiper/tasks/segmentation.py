@@ -65,6 +65,9 @@ class Segmentation(ClassTask):
     def loss(self, outputs: Tensor, targets: Tensor) -> Tensor:
         return self._by_position(outputs, targets).sum() / (targets.long() != self._ignored).sum().clamp(min=1)
 
+    def loss_divisor(self, targets: Tensor) -> Tensor:
+        return (targets.long() != self._ignored).sum()
+
     def sums(self, outputs: Tensor, targets: Tensor) -> dict[str, Any]:
         targets = targets.long().masked_fill(~self.counted(targets, outputs.shape[1]), self._ignored)
         sums = self._sums(outputs, targets)

@@ -64,6 +64,10 @@ class Task(ABC):
         """Return the mean loss () of a batch, which is trained on."""
         return self.losses(outputs, targets).mean()
 
+    def loss_divisor(self, targets: Any) -> torch.Tensor | None:
+        """Return the number () by which `loss` divides a batch's sum; None if it is unknown or the same for all."""
+        return None
+
     def vmapped_loss(self, outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
         """Return the same in operations that torch.func.vmap knows."""
         return self.loss(outputs, targets)
@@ -91,7 +95,7 @@ class PredictionTask(Task):
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         own = {name for name in _REDEFINABLE if not getattr(cls, name).__module__.startswith("kuiper.tasks.")}
-        outdated = {"loss", "vmapped_loss", "backpropagation"} if own & {"losses", "loss"} else set()
+        outdated = {"loss", "loss_divisor", "vmapped_loss", "backpropagation"} if own & {"losses", "loss"} else set()
         if "forward" in own:
             outdated.add("backpropagation")
         if own >= {"loss", "sums"}:  # No inherited method reads the outputs, so they may have any structure.
@@ -115,7 +119,7 @@ class PredictionTask(Task):
             )
 
 
-_REDEFINABLE = ("forward", "check", "losses", "loss", "vmapped_loss", "backpropagation", "sums")
+_REDEFINABLE = ("forward", "check", "losses", "loss", "loss_divisor", "vmapped_loss", "backpropagation", "sums")
 _TASKS_FOR = {
     "classes": "classification",
     "tokens": "language or segmentation",

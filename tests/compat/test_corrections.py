@@ -112,3 +112,10 @@ def test_a_lightning_module_that_reads_a_counter_is_recognised(tmp_path, rules, 
     (run_dir / "code.json").write_text('{"digest": "abc"}')
     faults = corrections.faults_of(StoredRun(run_dir, {"job": {"rules": rules}, "conf": {"train_step": "lightning"}}))
     assert sum("current_epoch" in fault.sentence for fault in faults) == is_affected
+
+
+@pytest.mark.parametrize(("parts", "task", "is_affected"), [(2, "language", True), (1, "language", False), (2, "regression", False)])
+def test_accumulation_over_tokens_is_recognised(tmp_path, parts, task, is_affected):
+    conf = {"grad_accumulation": parts, "task": {"_name_": task}}
+    faults = corrections.faults_of(StoredRun(tmp_path, {"job": {"rules": "0.12.0"}, "conf": conf}))
+    assert sum("accumulated" in fault.sentence for fault in faults) == is_affected

@@ -28,6 +28,13 @@ def summed_test_loss(run: StoredRun) -> Affected:
     return POSSIBLY if is_scored and any(map(_SUMS.search, run.used_sources())) else NO
 
 
+def equally_weighted_parts(run: StoredRun) -> Affected:
+    if not run.mentions("grad_accumulation") or run.conf.get("grad_accumulation", 1) == 1 or own_step(run):
+        return NO
+    by_position = run.choice("task").get("_name_") in ("language", "segmentation")
+    return POSSIBLY if by_position or run.choice("loss").get("weight") else counted_ignored_labels(run)
+
+
 def constant_counters(run: StoredRun) -> Affected:
     is_lightning = run.conf.get("train_step") == "lightning"
     return POSSIBLY if is_lightning and any(map(_COUNTERS.search, run.used_sources())) else NO

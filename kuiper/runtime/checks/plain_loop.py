@@ -39,6 +39,7 @@ from kuiper.runtime.build.torch_objects import is_torch_optimizer, plain_optimiz
 from kuiper.runtime.build.user_code import UserCode
 from kuiper.runtime.checks.score_check import Scored, Scores, plainly
 from kuiper.tasks._own_step import following_training
+from kuiper.tasks.accumulation import weighted, with_weights
 from kuiper.tasks.calling import call_module
 
 STEPS = 3
@@ -145,8 +146,10 @@ class _Loop:
         [batch], count = next(self._batches.walks(np.array([self._node]), numbers)), self._conf["grad_accumulation"]
         if number == 1 or not self._in_one_round:
             self._begin(number, number)
-        for part in [batch] if count == 1 else micro_batches(batch, count):
-            self._backward(part)
+        for part, weight in (
+            [(batch, None)] if count == 1 else with_weights(self._code.task, micro_batches(batch, count))
+        ):
+            self._backward(part, weight)
         for parameter in self.trainable.values():
             if parameter.grad is None and self._conf["unused_parameters"] == "zero":
                 parameter.grad = torch.zeros_like(parameter)
@@ -181,7 +184,7 @@ class _Loop:
         key = int(random.keys(self._batches.seed, "dropout", self._node, first_batch))
         seed_with_gpu(key)
 
-    def _backward(self, batch: Batch) -> None:
+    def _backward(self, batch: Batch, weight: Tensor | None) -> None:
         if self._step is not None:
             earlier = {each: each.grad for each in self.trainable.values() if each.grad is not None}
             self._module.zero_grad()
@@ -193,7 +196,7 @@ class _Loop:
             outputs = self._code.task.forward(self._module, batch[0])
         if self._conf["precision"] != "float32":
             outputs = tree_map_only(Tensor, lambda each: each.float() if each.is_floating_point() else each, outputs)
-        self._code.task.loss(outputs, batch[1]).backward()
+        weighted(self._code.task.loss(outputs, batch[1]), weight).backward()
 
     def _call(self, given: Any) -> None:
         assert self._step is not None
