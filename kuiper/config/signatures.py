@@ -25,6 +25,8 @@ _POSITIONAL = {
     "topology": ("nodes",),
 }
 _ATTACK = {"labels": ("labels", "classes"), "rows": ("rows",), "inputs": ("inputs",), "samples": ("data", "attackers")}
+_WITH_COUNT = (_RULE, ("rows", "count"), _ATTACK["labels"])
+"""Calls whose second argument is a number. A function that takes it for a setting would run without an error."""
 _OFFERED = {
     "aggregator": ("generator", "state", "weights", *registry.IF_PLACEHOLDER["aggregator"]),
     "pre_aggregator": ("generator", "state", "min_rows", *registry.IF_PLACEHOLDER["pre_aggregator"]),
@@ -130,6 +132,14 @@ def mismatch(signature: inspect.Signature, call: Call) -> tuple[str, str]:
         )
     optional = {one.name for one in named(signature) if one.default is not one.empty}
     by_name = {*call._signature.offered, *set(call._signature.if_placeholder) - optional}
+    if tuple(call.positional) in _WITH_COUNT and filled[1:]:
+        second, argument = signature.parameters[filled[1]], call.positional[1]
+        may_be_setting = second.default is not second.empty and second.name.split("_")[-1] != argument
+        if may_be_setting or second.name in {*call.offered} - {"n"}:
+            return (
+                f"whose second parameter is {second.name!r}, and the second argument is always `{argument}`",
+                f"add a parameter `{argument}` before {second.name!r}, or rename it to `{argument}` if it means that",
+            )
     for place, name, argument in zip(("first", "second"), filled, call._signature.positional, strict=False):
         if name in by_name:
             return (

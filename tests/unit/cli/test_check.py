@@ -188,6 +188,24 @@ def test_a_function_that_may_well_be_called(write: Write, module: str) -> None:
     compose(load(write({"aggregator": "mine"}, {**RULE, "mine.py": module})))
 
 
+@pytest.mark.parametrize(("group", "second", "is_refused"), [
+    *(("aggregator", second, True) for second in ("tau=0.4", "iterations=10", "clip=None", "eps=0.0", "samples", "weights=None")),
+    *(("aggregator", second, False) for second in ("f=2", "byzantine", "*more")),
+    ("pre_aggregator", "size=2", True), ("gather", "z=1.5", True), ("gather", "count=1", False),
+    ("labels", "shift=1", True), ("labels", "num_classes=10", False),
+])
+def test_a_setting_does_not_get_the_second_argument(write: Write, group: str, second: str, is_refused: bool) -> None:
+    own = {"_target_": "mine.own"}
+    attack = {"attack": own | {"_acts_on_": group}, "num_byzantine": 1}
+    conf = {"aggregator": {"aggregator": own}, "pre_aggregator": {"pre_aggregator": [own]}}.get(group, attack)
+    spec = write(conf, {"mine.py": f"def own(weights_of_clients, {second}): ...\n"})
+    if is_refused:
+        [problem] = complaints(spec)
+        assert repr(second.partition("=")[0]) in problem.message and "second argument" in problem.message
+    else:
+        compose(load(spec))
+
+
 @pytest.mark.parametrize("line", ["from parts import nets", "import parts", "from parts.more import layers", "import parts.nets"])
 def test_a_folder_without_an_init_file_can_be_imported(write: Write, line: str) -> None:
     files = {"mine.py": f"{line}\ndef rule(rows, f, scale): ...\n", "parts/nets.py": "", "parts/more/layers.py": ""}
