@@ -16,6 +16,8 @@ REMOTE_CODE = "transformers_modules."
 """The package into which transformers imports the code that comes with a model."""
 SCRIPT = "script."
 """Stands for the command of a script job among the modules that need consent."""
+_OF_SUBMIT = "logs/*/*.json"
+"""The records of a name's last submit, such as study.json. `submit` and `retry` write them again."""
 
 
 def artifact_of(folder: Path) -> Path | None:
@@ -58,7 +60,11 @@ def edited_files(project: Path, run_dir: Path) -> list[str]:
 
 def differing(project: Path, names: Iterable[str], files: Mapping[str, str]) -> list[str]:
     """Return the named files that are missing, or whose digest is not the one in `files`."""
-    return [name for name in names if not (project / name).is_file() or digest(name, project / name) != files[name]]
+
+    def is_edited(name: str) -> bool:
+        return not PurePosixPath(name).match(_OF_SUBMIT) and digest(name, project / name) != files[name]
+
+    return [name for name in names if not (project / name).is_file() or is_edited(name)]
 
 
 def allow_options(modules: Iterable[str]) -> str:

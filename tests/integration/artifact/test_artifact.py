@@ -115,6 +115,7 @@ def test_a_study_is_read_and_verified_by_a_stranger(author, tmp_path, monkeypatc
         [job] = json.loads(says(*words, "--allow", "mine", "--follow", "--json").stdout)[:count]
         ours, seed = events(job["run_dir"], "evaluation")[-1], int(job["job_name"][-1])
         assert (ours["digest"], ours["clock"]) == (theirs[seed]["digest"], theirs[seed]["clock"])
+        assert "manifest" not in str(kuiper.table(kuiper.load("paper")))
 
 
 def replaced(path, old, new):
