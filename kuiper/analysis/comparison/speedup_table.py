@@ -114,9 +114,8 @@ def _legend(rows: Sequence[Row], ranked: Sequence[Sequence[Entry]]) -> Iterator[
     texts = [text for row in rows for text in row]
     if any(is_best for _, is_best in texts):
         yield f"Bold: best{' of the rows with the same baseline' if ranked[1:] else ''}."
-    is_undecided = any(entry.is_undecided for column in ranked for entry in column)
-    if is_undecided or any(LIKE_BEST in text for text, _ in texts):
+    if any(LIKE_BEST in text for text, _ in texts):
         yield like_best_legend(entry for column in ranked for entry in column)
-    if is_undecided:
+    if any(entry.is_undecided for column in ranked for entry in column):
         yield "Some entries have too few seeds to tell from the best."
     yield from ranking_legend(ranked)
