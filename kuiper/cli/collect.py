@@ -12,6 +12,7 @@ from kuiper.display.output import fail, note, print_json, short
 from kuiper.display.wrapping import say
 from kuiper.errors import KuiperError, PartlyDone, UsageError
 from kuiper.results.early_end import is_held
+from kuiper.results.notes import first_few
 
 if TYPE_CHECKING:
     from kuiper.artifact.archive import Artifact
@@ -88,15 +89,15 @@ def _fetch_checkpoints(jobs: Sequence[Job], copies: Copies, quiet: bool) -> list
     from kuiper.cluster.runs.watch import observe
     from kuiper.cluster.watch.fetch_checkpoints import fetch_checkpoints
 
-    if not (away := list(filter(is_remote, jobs))):
-        return []
-    written: dict[Path, int] = {}
-    outcomes = fetch_checkpoints(list(zip(away, observe(away, detailed=True), strict=True)), written)
+    away, written = list(filter(is_remote, jobs)), dict[Path, int]()
+    outcomes = fetch_checkpoints(list(zip(away, observe(away, detailed=True), strict=True)), written) if away else []
     for one, each in copies:
         each.include(one, written)
-    for one, outcome in zip(away, outcomes, strict=True):
-        if outcome is None and not quiet:
-            note(f"{one.job_name} has no checkpoint that all its processes have")
+    lacking = [one for one, outcome in zip(away, outcomes, strict=True) if outcome is None]
+    lacking += [one for one in jobs if one not in away and not any(one.run_dir.glob("*/checkpoint/*.checkpoint"))]
+    if lacking and not quiet:
+        names = first_few([one.job_name for one in lacking])
+        note(f"there is no complete checkpoint of {names}; a job with `checkpoint_interval` keeps its last ones")
     return [outcome.message for outcome in outcomes if isinstance(outcome, KuiperError)]
 
 
