@@ -28,7 +28,8 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
     """
     written, newest = _submitted(runs[0]), runs[0].job
     axes = record.axes if record else {key: [text] for key, text in newest.cell.items()}
-    former_axes = [key for key in newest.cell if key not in axes]
+    first_cell = (read_json(newest.paths.setup) or {}).get("cell", newest.cell)  # A retry may be of another study.
+    former_axes = [key for key in first_cell if key not in axes]
     if record and record.experiment:
         written, former_axes = dict(source.parse(record.experiment, record.name).data), []
     methods = (written["study"] or {}).get("methods") or {}
@@ -38,7 +39,7 @@ def experiment_of(runs: Sequence[RunRecords], record: StudyRecord | None) -> dic
     if methods:
         conf.pop(METHOD, None)  # An override has selected some.
     for key in former_axes:
-        label = newest.cell[key]
+        label = first_cell[key]
         conf = lay(conf, methods[label] if key == METHOD and methods else {key: known[key, label]})
     conf = _with_later_edits(conf, runs)
     study = _study(written["study"] or {}, record or StudyRecord("", axes, cells={"": newest.cell}), known)
@@ -150,7 +151,8 @@ def axis_values(runs: Sequence[RunRecords], record: StudyRecord | None) -> dict[
         for run, cell in cells
         for key, text in (*run.job.cell.items(), *cell.items())
     }
-    for run in {run.job.first or run.job.run_id: run for run in reversed(runs)}.values():  # one per submit
+    by_submit = {run.job.retry_of or run.job.first or run.job.run_id: run for run in reversed(runs)}
+    for run in by_submit.values():
         for key, values in _lists(_submitted(run)["study"] or {}).items():
             names = record.axes.get(key, []) if record and (run.job.project.folder / key).is_dir() else []
             is_from_files = len(names) == len(values) and run is runs[0]  # Such values are named after their files.

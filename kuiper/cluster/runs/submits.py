@@ -73,7 +73,7 @@ def files_of(name: str, project: Project) -> list[Path]:
     """Return the spec files from which a name was submitted in a project, the latest last. Smoke tests come first."""
     times = [(studies.submitted(folder), file_of(folder)) for folder in project.log_path.glob(f"{SUBMITS}/{name}/*")]
     for job in ledger.of_names([name], project):
-        if file := spec_file_of(job.paths):
+        if not (job.series and job.retry_of) and (file := spec_file_of(job.paths)):
             times.append((0.0 if job.smoke else job.created, file))
     latest_first = dict.fromkeys(file for _, file in sorted(times, reverse=True))
     return list(latest_first)[::-1]

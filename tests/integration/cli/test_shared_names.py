@@ -4,6 +4,7 @@ import json
 import re
 import shlex
 import shutil
+import zipfile
 from pathlib import Path
 
 import pytest
@@ -152,6 +153,22 @@ def test_the_retry_of_a_study_leaves_the_newer_run_of_a_job_that_it_reuses(kuipe
     assert settings(kuiper, "a.yml") == [(0.2, 1)] and settings(kuiper, "c.yml") == [(0.01, 1), (0.01, 2)]
 
 
+@pytest.mark.parametrize("word", ["part", "part/seed=1"])
+def test_the_retry_of_reused_runs_belongs_to_the_study_that_was_named(kuiper, word):
+    write("a.yml", 0.01, seed=[1])
+    kuiper("submit a.yml --set optimizer.lr=0.1,0.2 --follow")
+    before = [run["run_id"] for run in shown(kuiper, "demo")]
+    assert "already succeeded" in kuiper("submit a.yml -o job_name=part -o optimizer.lr=0.2").err
+    [new] = json.loads(kuiper(f"retry {word} --follow --json").out)
+    assert Path(new["run_dir"]).parent == Path("logs/part/seed=1").resolve()
+    assert [run["run_id"] for run in shown(kuiper, "part")] == [new["run_id"]] and settings(kuiper, "part") == [(0.2, 1)]
+    assert [run["run_id"] for run in shown(kuiper, "demo")] == before
+
+    assert "checkpoint of part/seed=1" in kuiper("collect part --checkpoints --artifact part.zip").err
+    Path("published.yml").write_bytes(zipfile.ZipFile("part.zip").read("part/a.yml"))
+    assert "already succeeded" in kuiper("submit published.yml").err and settings(kuiper, "published.yml") == [(0.2, 1)]
+
+
 @pytest.mark.parametrize("name", ["demo", "other"])
 def test_clean_keeps_a_run_that_another_file_shows(kuiper, name):
     write("a.yml", 0.01, seed=1)
@@ -214,3 +231,14 @@ def test_a_table_shows_the_length_of_a_method_that_was_trained_longer_on_one_dat
     kuiper("report demo --table --rows method --columns dataset -o given.md")
     assert re.search(r"Fast\s*\|\s*40", Path("default.md").read_text())
     assert "different numbers of steps: 2, 40" in Path("given.md").read_text()
+
+
+def test_the_retry_of_a_search_repeats_only_the_runs_that_it_needed(kuiper):
+    write("a.yml", 0.01, validation=0.2)
+    study = {"grid": {"seed": [1, 2]}, "search": {"space": {"optimizer.lr": [0.01, 0.5]}, "trials": 2, "tune_on": {"seed": [1]}}}
+    Path("a.yml").write_text(Path("a.yml").read_text() + yaml.safe_dump({"study": study}))
+    kuiper("submit a.yml --follow")
+    table = kuiper("report demo --table -o table.md").out
+    kuiper("retry demo --follow")
+    assert len([job for job in ledger.jobs() if job.retry_of]) == 3
+    assert kuiper("report demo --table -o table.md").out == table
