@@ -275,9 +275,10 @@ def _legend(tables: Sequence[Table]) -> list[str]:
 
 def _test_legend(others: Sequence[tuple[str, Entry]], has_seeds: bool) -> list[str]:
     untested = [name for name, entry in others if entry.p_value is None]
-    legend = like_best_legend(entry for _, entry in others)
+    entries = [entry for _, entry in others]
+    legend = [like_best_legend(entries)] if any(entry.like_best for entry in entries) else []
     if not untested:
-        return [legend] if others else []
+        return legend
     if len(untested) < len(others):
-        return [legend, f"Not tested: {'; '.join(dict.fromkeys(untested))}."]
+        return [*legend, f"Not tested: {'; '.join(dict.fromkeys(untested))}."]
     return ["No significance test was possible."] if has_seeds else []

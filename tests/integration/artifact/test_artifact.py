@@ -370,7 +370,7 @@ def test_a_race_shows_labels_and_does_not_miss_the_runs_that_it_skipped(author):
     submitted("race", {"validation": 0.2}, study=study, labels={"aggregator=centered_clipping": "Ours"})
     assert says("collect", "race", "--artifact", "race.zip").stderr == ""
     assert says("run", "race", "--from-step", "0").stdout.endswith("4 identical, 2 not needed by the search\n")
-    assert any("(Ours: lr 0.5)" in note for note in kuiper.load("race").notes)
+    assert any("(Ours: lr 0.5)" in str(note) for note in kuiper.load("race").notes)
 
 
 def test_a_sweep_over_files_keeps_each_file_and_no_option_of_wandb(author, tmp_path, monkeypatch):

@@ -30,8 +30,13 @@ def standing_text(form, runs, std, folder):
 
 @pytest.mark.parametrize(("form", "std"), [("terminal", False), ("md", True), ("latex", False), ("latex", True), ("html", False)])
 def test_the_standing_text_fits_two_lines(form, std, tmp_path):
-    runs = synthetic_study(tmp_path, {"aggregator": ["average", "median", "krum"], "seed": ["1", "2", "3"]})
+    runs = synthetic_study(tmp_path, {"aggregator": ["average", "median", "krum"], "seed": ["1", "2", "3"]}, draw=42)  # has a tie
     shown = standing_text(form, runs, std, tmp_path)
     assert len(shown) <= TWO_LINES, shown
     needed = "Accuracy (%)", "± standard deviation" if std else "± 95% CI", "3 seeds", "Bold", "†", "paired t-test", "Holm", "5%"
     assert all(part in shown for part in needed), shown
+
+
+def test_a_table_without_a_tie_does_not_explain_the_dagger(tmp_path):
+    runs = synthetic_study(tmp_path, {"aggregator": ["average", "median", "krum"], "seed": ["1", "2", "3"]})
+    assert "†" not in str(kuiper.table(runs))
