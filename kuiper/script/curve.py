@@ -2,7 +2,7 @@
 
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from kuiper._base.score import ACCURACY, Score
@@ -20,6 +20,7 @@ CONTINUES = "continues"
 """The source of a block that marks the start of an attempt which continues from a checkpoint."""
 QUOTED = 160
 """The number of characters to which a line is shortened in messages."""
+_NARROW = "add words that only one of the lines has to its pattern, or begin that with the line before it and \\n"
 _COLOUR = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 _BAR_END = re.compile(r"\[\d[\d:]+[<,][^\]]*/[^\]]*\]")  # tqdm's [00:01<00:09, 6.6it/s, ...]
 _NOT_TITLE = re.compile(r"(?:%\||it \[).*|[^A-Za-z]")  # all but the letters before a bar
@@ -61,19 +62,20 @@ class _Series:
         stride: only every so-manyth value is kept.
         conflicts: the rounds that have had different values.
         quote: the lines of the first of these.
+        flaw: why the values form no single curve, with the remedy; "" if they do.
     """
 
     def __init__(self) -> None:
         self.points: dict[int, tuple[float, float]] = {}
         self.stride = 1
-        self.last_line = self.quote = ""
+        self.last_line = self.quote = self.flaw = ""
         self.conflicts: set[int] = set()
         self._count = 0
 
     @property
     def is_ambiguous(self) -> bool:
-        """True if most rounds have had different values. There is no such score then."""
-        return 2 * len(self.conflicts) > self._count
+        """True after a flaw, or if most rounds have had different values. There is no such score then."""
+        return bool(self.flaw) or 2 * len(self.conflicts) > self._count
 
     def add(self, step: int, value: float, seconds: float) -> None:
         if (self._count - 1) % self.stride:  # The previous value was kept only because it was the latest.
@@ -160,8 +162,8 @@ class Curve:
 
     @property
     def has_conflicts(self) -> bool:
-        """True if a score has had different values in a round."""
-        return any(series.quote for series in self._series.values())
+        """True if a score has had different values in a round, or is left out."""
+        return any(series.quote or series.flaw for series in self._series.values())
 
     def _new_endings(self) -> list[Ending]:
         targets, patience = (self._conf["stop_at"] or {}).items(), self._conf["patience"]
@@ -202,33 +204,35 @@ class Curve:
         has_one_round = len({values[STEP] for _, _, values in found if STEP in values}) == 1
         if has_one_round:
             found.sort(key=lambda match: STEP not in match[2])
-        has_scores, is_in_round = any(values.keys() != {STEP} for _, _, values in found), True
+        is_in_round = True
         for start, index, values in found:
             if self.is_over:
                 return
             if self._patterns[index].text not in self.matched:
                 self.matched[self._patterns[index].text] = shortened(line)
             if not self._is_numbered:
-                self._compare_kinds(position, index, line, start)
+                self._compare_kinds(position, index, line, start, values)
                 if values.keys() != {TRAINING_LOSS} and start < bar_end:
                     self._doubt("bar", "each line of a progress bar counts as a round; read {step} too:", line)
             if STEP in values:
                 number = values.pop(STEP)
                 is_whole = number.is_integer() and 0 <= number <= MAX_ROUND
-                if has_scores and not is_whole:
-                    self._doubt("fraction", "the round is not a whole number from 0 in", line)
+                if not is_whole:
+                    reason = f"the round is not a whole number from 0 in {_quoted([line])}"
+                    names = [name for _, _, each in found for name in each if name != STEP]
+                    self._leave_out(names, f"{reason}; convert it as in {{step*100}}, or do not read {{step}}")
                 is_in_round = is_whole and self._begin_round(position, number, line, seconds)
             title = _NOT_TITLE.sub("", line) if self._is_numbered and start < bar_end else None
             for name, number in values.items() if is_in_round else ():
                 self._take(position, name, _Value(position.step, number, seconds, line, line.endswith("\r"), title))
 
-    def _compare_kinds(self, position: _Position, index: int, line: str, start: int) -> None:
+    def _compare_kinds(self, position: _Position, index: int, line: str, start: int, names: Iterable[str]) -> None:
         """Notice a pattern that matches after different words. Counted rounds never collide, so nothing else would."""
         word = _LAST_WORD.search(line[:start].rstrip()[-40:])
         lead = word[0] if word else ""
         first_lead, first_line = position.leads.setdefault(index, (lead, line))
         if lead != first_lead:
-            self._doubt("kinds", f"{self._patterns[index].text!r} matches both", first_line, line)
+            self._leave_out(names, f"it matches both {_quoted([first_line, line])}; read {{step}} too, {_NARROW}")
 
     def _begin_round(self, position: _Position, number: float, line: str, seconds: float) -> bool:
         """Set the round of the following scores. Return False if those of this line do not count."""
@@ -301,8 +305,10 @@ class Curve:
         elif step in series.points:  # The first value stays, since scripts repeat their best score at the end.
             first = series.points[step][0]
             if first != value.number and not (math.isnan(first) and math.isnan(value.number)):
-                lines = [series.last_line, value.line] if step == next(reversed(series.points)) else [value.line]
-                series.quote = series.quote if series.conflicts else _quoted(lines)
+                lines = _quoted([series.last_line, value.line])
+                if step != next(reversed(series.points)):
+                    self._leave_out([name], f"its rounds begin again in {lines}; make one run per job, {_NARROW}")
+                series.quote = series.quote if series.conflicts else lines
                 series.conflicts.add(step)
         else:
             series.add(step, value.number, value.seconds)
@@ -323,6 +329,10 @@ class Curve:
                     break
         if self.early_end and step == self.early_end["step"] and len(scores) == len(self.names):
             self.is_over = True
+
+    def _leave_out(self, names: Iterable[str], flaw: str) -> None:
+        for name in names:
+            self._series[name].flaw = self._series[name].flaw or flaw
 
     def _doubt(self, kind: str, text: str, *lines: str) -> None:
         if kind not in self._doubts:
@@ -356,16 +366,14 @@ class Curve:
         series = self._series[name]
         if not series.is_ambiguous:
             return f"{name} has two values in round {min(series.conflicts)}, and the first counts: {series.quote}"
-        return (
-            f"{name} is left out, since it has different values in most rounds, as in {series.quote}; add words "
-            "that only one of the lines has to its pattern, or begin that with the line before it and \\n"
-        )
+        flaw = series.flaw or f"it has different values in most rounds, as in {series.quote}; {_NARROW}"
+        return f"{name} is left out, since {flaw}"
 
     def caveats(self, is_complete: bool) -> dict[str, str]:
         """Return the reasons to doubt the scores, by label. Some show only once the script has finished."""
         doubts = [
             *self._doubts.values(),
-            *(self._conflict(name) for name in self.names if self._series[name].conflicts),
+            *(self._conflict(name) for name in self.names if self._series[name].conflicts or self._series[name].flaw),
         ]
         for name in filter(is_accuracy, self.names):
             highest = max(self._values(name), default=math.nan)

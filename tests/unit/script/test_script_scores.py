@@ -287,3 +287,20 @@ def test_a_pattern_may_name_the_line_before_it(scores, block):
     output = "".join(f"Round {step}\r\nShared model\nacc {step}\n\x1b[1mPersonal models of {step}\x1b[0m\n\nacc {step}0\nacc 99\n" for step in (1, 2))
     curve = read(scores, output, block)
     assert scores_of(curve) == {1: {"top_1": 10}, 2: {"top_1": 20}} and not curve.caveats(is_complete=True)
+
+
+@pytest.mark.parametrize(("output", "ambiguous", "edited", "last"), [
+    ("Test acc 53\nTrain acc 92\nTest acc 54\nTrain acc 93\n", ["acc {top_1}"], ["Test acc {top_1}"], 54),
+    ("Round 1\nacc 53\nRound 2\nacc 54\nBest acc 99\n", ["acc {top_1}"], ["Round {step}", "acc {top_1}"], 54),
+    ("acc 70 epoch 2.0\nacc 80 epoch 2.99\n", ["acc {top_1}", "epoch {step}"], ["acc {top_1} epoch {step*100}"], 80),
+    ("Round 1 acc 51\nRound 2 acc 52\nRound 3 acc 53\nTuning Round 1 acc 81\n", ["Round {step} acc {top_1}"], ["Tuning Round {step} acc {top_1}"], 81),
+])
+def test_an_ambiguous_score_is_left_out_until_its_pattern_is_edited(output, ambiguous, edited, last):
+    curve = read(ambiguous, output)
+    assert not scores_of(curve) and curve.has_conflicts and "top_1 is left out" in curve.caveats(is_complete=True)["doubtful scores"]
+    assert [*scores_of(read(edited, output)).values()][-1] == {"top_1": last}
+
+
+def test_a_summary_that_repeats_an_earlier_round_leaves_the_curve():
+    curve = read(["Round {step} acc {top_1}"], "Round 1 acc 80\nRound 2 acc 35\nBest: Round 1 acc 80\n")
+    assert scores_of(curve) == {1: {"top_1": 80}, 2: {"top_1": 35}}
