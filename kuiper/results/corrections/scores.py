@@ -57,7 +57,8 @@ def succeeded_after_crash(run: StoredRun) -> Affected:
 
 
 def first_of_several_values(run: StoredRun) -> Affected:
-    return POSSIBLY if "has two values in round" in run.text("ps/caveats.json") else NO
+    doubts = run.text("ps/caveats.json")
+    return POSSIBLY if re.search("has two values in round|matches both|not a whole number", doubts) else NO
 
 
 def round_after_score(run: StoredRun) -> Affected:
