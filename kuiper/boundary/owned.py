@@ -10,6 +10,7 @@ import torch
 from torch import Tensor, nn
 
 from kuiper._base.tensors import storage_of
+from kuiper.boundary.closures import IMMUTABLE, with_closures
 from kuiper.boundary.codec.lost import Lost
 from kuiper.boundary.codec.reading import load, scheduled_step
 from kuiper.boundary.codec.surroundings import Surroundings
@@ -20,10 +21,6 @@ from kuiper.boundary.links import find_links, restore_links
 from kuiper.boundary.objects import MODEL, Change, Keys, Objects
 
 SELF, ARGUMENTS = "self", "arguments"
-
-# `copy_objects` puts new closures into the memo of `deepcopy`, which would return a function without looking there.
-vars(copy)["_atomic_types"] -= {FunctionType}
-vars(copy)["_deepcopy_dispatch"][FunctionType] = lambda function, memo: function
 
 
 class Owned(Surroundings):
@@ -101,21 +98,26 @@ def copy_objects(root: Any, modules: Collection[str], shared: Iterable[Any] = ()
     cells = [each for each in found if type(each) is CellType]
     optimizers = [each for each in found if isinstance(each, torch.optim.Optimizer)]
     memo |= {id(each): CellType() for each in cells} | {id(each): object.__new__(type(each)) for each in optimizers}
+    functions: dict[int, Any] = {}
     for each in found:
         if type(each) is FunctionType and each.__closure__ and is_users_module(each.__module__, modules):
             closure = tuple(memo.get(id(cell), cell) for cell in each.__closure__)
-            memo[id(each)] = function = FunctionType(each.__code__, each.__globals__, None, each.__defaults__, closure)
+            function = FunctionType(each.__code__, each.__globals__, None, each.__defaults__, closure)
             function.__kwdefaults__, function.__dict__ = each.__kwdefaults__, dict(vars(each))
+            functions[id(each)] = function
         elif isinstance(each, Tensor) and not each.is_leaf:
             memo[id(each)] = each.detach().clone()
     for optimizer in optimizers:
         if hasattr(step := vars(optimizer).get("step"), "_wrapped_by_lr_sched"):
-            memo[id(step)] = scheduled_step(memo[id(optimizer)])
+            functions[id(step)] = scheduled_step(memo[id(optimizer)])
         vars(memo[id(optimizer)]).update(copy.deepcopy(vars(optimizer), memo))
+    known = {id(each): each for each in found if not issubclass(type(each), IMMUTABLE)} | functions
+    known |= {key: each for key, each in memo.items() if key == id(each)}
     for cell in cells:
         for contents in gc.get_referents(cell):
-            memo[id(cell)].cell_contents = copy.deepcopy(contents, memo)
-    return copy.deepcopy(root, memo)
+            memo[id(cell)].cell_contents = with_closures(copy.deepcopy(contents, memo), known)
+    copied = copy.deepcopy(root, memo)
+    return with_closures(copied, known) if functions else copied
 
 
 def _is_uncopyable(value: Any) -> bool:
