@@ -7,6 +7,7 @@ process, and torch is not loaded here.
 import builtins
 import importlib
 import inspect
+import logging
 import os
 import pickle
 import re
@@ -15,6 +16,7 @@ import signal
 import sys
 import sysconfig
 import tempfile
+import threading
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -34,7 +36,11 @@ from kuiper.spec.job import Spec
 from kuiper.spec.provision import data_entries
 from kuiper.work.startup.sitecustomize import import_from_copy
 
+log = logging.getLogger(__name__)
+
 SECONDS = 60
+"""A longer import is reported. It is never cut off, since the job would take a file that it was writing for whole."""
+_SLOW = 'importing your code has taken %d s so far; keep training under `if __name__ == "__main__":`'
 _MAX_FILES, _MAX_BYTES = 1000, 50 << 20
 _NOT_OWN = f"{sysconfig.get_path('stdlib')}/", f"{Path(__file__).parents[1]}/"
 _DEFINED = FunctionType, type
@@ -83,9 +89,9 @@ class OwnCode:
             with tempfile.TemporaryDirectory(prefix="kuiper-check-", ignore_cleanup_errors=True) as scratch:
                 self.answers |= self._in_child([target, *others], Path(scratch))
             if target not in self.answers:
-                late = Answer(fault=f"whose import has crashed, or has taken more than {SECONDS} s")
+                lost = Answer(fault="whose import has crashed")
                 module = target.rpartition(".")[0]
-                self.answers |= {each: late for each in (target, *others) if each.rpartition(".")[0] == module}
+                self.answers |= {each: lost for each in (target, *others) if each.rpartition(".")[0] == module}
         return self.answers[target]
 
     def _is_loaded(self, module: str) -> bool:
@@ -96,7 +102,7 @@ class OwnCode:
     def _in_child(self, targets: Sequence[str], scratch: Path) -> dict[str, Answer]:
         answers: dict[str, Answer] = {}
         with open(scratch / "answers", "w+b", buffering=0) as file:
-            with warnings.catch_warnings(action="ignore"):  # A lock that another thread holds ends in the alarm.
+            with warnings.catch_warnings(action="ignore"):  # Python warns if there are other threads.
                 child = os.fork()
             if not child:
                 try:
@@ -107,9 +113,12 @@ class OwnCode:
                         pickle.dump(answer, file)
                 finally:
                     os._exit(0)
+            notice = threading.Timer(SECONDS, log.warning, [_SLOW, SECONDS])
             try:
+                notice.start()
                 os.waitpid(child, 0)
             finally:
+                notice.cancel()
                 with suppress(OSError):
                     os.killpg(child, signal.SIGKILL)
             file.seek(0)
@@ -158,8 +167,6 @@ def permitted(folder: Path) -> OwnCode | None:
 
 def _isolate() -> None:
     os.setsid()
-    signal.signal(signal.SIGALRM, signal.SIG_DFL)
-    signal.alarm(SECONDS)
     sys.stdin = sys.stdout = sys.stderr = open(os.devnull, "r+")  # noqa: SIM115 - until the process ends
     for number in range(3):
         os.dup2(sys.stdout.fileno(), number)

@@ -92,12 +92,20 @@ def test_packages_that_only_the_hosts_have_leave_the_code_unchecked(checked):
 
 
 @pytest.mark.parametrize(("first", "cause"), [
-    ("open('/mounted/later')", "FileNotFoundError"), ("import os; os.kill(os.getpid(), 9)", "crashed"), ("import signal; signal.pause()", "1 s"),
+    ("open('/mounted/later')", "FileNotFoundError"), ("import os; os.kill(os.getpid(), 9)", "crashed"),
 ])
-def test_an_import_that_may_work_in_the_job_draws_a_warning(checked, monkeypatch, first, cause):
-    monkeypatch.setattr(own_code, "SECONDS", 1 if "pause" in first else 3600)
+def test_an_import_that_may_work_in_the_job_draws_a_warning(checked, first, cause):
     code, said = checked(f"{first}\n{RULE}")
     assert code == 0 and "warning:" in said and "not checked" in said and cause in said
+
+
+def test_a_long_import_is_reported_and_finishes_the_file_that_it_writes(checked, tmp_path, monkeypatch):
+    os.mkfifo(reported := tmp_path / "reported")
+    monkeypatch.setattr(own_code, "SECONDS", 0)
+    monkeypatch.setattr(own_code.log, "filters", [lambda record: not reported.write_text(record.getMessage())])
+    source = f"with open('data/rows', 'w') as file:\n    file.write(open({str(reported)!r}).read())\n{RULE}"
+    assert checked(source, {"data/raw": ""}, data=["data"]) == (0, "")
+    assert "__main__" in (tmp_path / "project/data/rows").read_text()
 
 
 def test_a_spec_without_own_code_is_checked_without_torch_in_any_process(tmp_path):
