@@ -11,7 +11,12 @@ MASK = "***"
 SHOWN_KEYS = "job_name", "mode", "allow", "data", "ignore", "labels", "study", "job_conf"
 """The top-level keys of a spec that others may see."""
 REFERENCE = re.compile(r"(?<!\\)\$\{oc\.env:\s*(\w+)\s*(?:,[^{}]*)?\}")
+VARIABLE = re.compile(r"""\$\{\s*oc\.env\s*:\s*\\?["']?(\w*)""")
+"""The beginning of a reference in any spelling that OmegaConf accepts, also within a `repr`."""
+RESOLVER = "kuiper.secret"
+"""Replaces `oc.env` for a secret, and returns its own call. So even `oc.decode` around it reads no value."""
 
+_UNESCAPED = re.compile(rf"(?<!\\){VARIABLE.pattern}")
 _OF_TOKENIZERS = "pad", "bos", "eos", "cls", "sep", "unk", "mask", "start", "end", "stop", "class", "special", "per"
 _TOKEN = "".join(f"(?<!{word}[_-])" for word in _OF_TOKENIZERS) + "token"
 _NAME = rf"[\w.-]*(?:{_TOKEN}|secret|passw(?:or)?d|(?:api|access|secret|private|wandb|openai)[_-]?key)"
@@ -30,14 +35,21 @@ def is_secret(name: str) -> bool:
 
 def secret_variables(text: str, listed: Collection[str] = ()) -> list[str]:
     """Return the secret variables that a text reads with `${oc.env:...}`, as far as they are set."""
-    return [name for name in REFERENCE.findall(text) if (name in listed or is_secret(name)) and name in os.environ]
+    return [name for name in _UNESCAPED.findall(text) if (name in listed or is_secret(name)) and name in os.environ]
 
 
-def with_escaped_secrets(value: Any, listed: Collection[str]) -> Any:
-    """Return settings in which OmegaConf resolves each reference to a secret to the text `${oc.env:NAME}`."""
-    return with_replaced_references(
-        value, lambda found: f"\\${{oc.env:{found[1]}}}" if secret_variables(found[0], listed) else found[0]
-    )
+def with_hidden_secrets(value: Any, listed: Collection[str]) -> Any:
+    """Return settings in which each reference to a secret calls `RESOLVER`."""
+
+    def hide(found: re.Match[str]) -> str:
+        return found[0].replace("oc.env", RESOLVER) if secret_variables(found[0], listed) else found[0]
+
+    return with_replaced_references(value, hide, _UNESCAPED)
+
+
+def with_secret_references(value: Any) -> Any:
+    """Return resolved settings with the text `${oc.env:NAME}` for each result of `RESOLVER`."""
+    return with_replaced_references(value, lambda _: "${oc.env:", re.compile(re.escape(f"${{{RESOLVER}:")))
 
 
 def with_secret_values(value: Any) -> Any:
@@ -55,13 +67,15 @@ def with_secret_values(value: Any) -> Any:
     return with_replaced_references(value, value_of)
 
 
-def with_replaced_references(value: Any, replacement: Callable[[re.Match[str]], str]) -> Any:
+def with_replaced_references(
+    value: Any, replacement: Callable[[re.Match[str]], str], pattern: re.Pattern[str] = REFERENCE
+) -> Any:
     """Replace each `${oc.env:...}` in nested settings."""
     if isinstance(value, dict):
-        return {key: with_replaced_references(each, replacement) for key, each in value.items()}
+        return {key: with_replaced_references(each, replacement, pattern) for key, each in value.items()}
     if isinstance(value, list):
-        return [with_replaced_references(each, replacement) for each in value]
-    return REFERENCE.sub(replacement, value) if isinstance(value, str) and "${" in value else value
+        return [with_replaced_references(each, replacement, pattern) for each in value]
+    return pattern.sub(replacement, value) if isinstance(value, str) and "${" in value else value
 
 
 def masked(value: Any, name: str = "") -> Any:

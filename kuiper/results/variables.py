@@ -8,13 +8,13 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
+from kuiper._base.secrets import VARIABLE as VARIABLE
 from kuiper._base.secrets import masked
 from kuiper.results.seed_references import SEED_REFERENCES, conf_of_all_seeds
 
 REFERENCES = "references"
 COMMAND_VALUES = "command_values"
 """An entry of the `job` section: the values that `script.command` reads. The command itself is stored as written."""
-VARIABLE = re.compile(r"\$\{\s*oc\.env:\s*(\w*)")
 _COMMAND = "script.command"
 _LAST_WORD = re.compile(r"([\w-]+)[\]\s]*[,}]")
 _NUMBER = re.compile(r"-?\d*\.?\d+(e[-+]?\d+)?")

@@ -1,8 +1,13 @@
 """Which names are secret, and what masking leaves of a setting."""
 
 import pytest
+import yaml
+from omegaconf import OmegaConf
 
-from kuiper._base.secrets import is_secret, masked
+from kuiper._base.secrets import is_secret, masked, with_secret_values
+from kuiper.config.compose import compose
+from kuiper.config.load import load
+from kuiper.results.variables import for_trackers
 
 
 @pytest.mark.parametrize("name", ["HF_TOKEN", "WANDB_API_KEY", "token", "--api-key", "PGPASSWORD", "script.flags.wandb_key", "AWS_SECRET_ACCESS_KEY"])
@@ -33,3 +38,29 @@ def test_a_literal_is_masked(setting, shown):
 ])
 def test_other_settings_stay(setting):
     assert masked(setting) == setting
+
+
+SPELLINGS = [
+    "${oc.env:NAME,${oc.env:UNSET_,none}}", "${oc.env:UNSET_,${oc.env:NAME}}", "${oc.decode:${oc.env:NAME}}",
+    "${oc.select:absent,${oc.env:NAME}}", "Bearer ${ oc.env :NAME }", "${oc.env:'NAME'}",
+]
+
+
+@pytest.mark.parametrize("name", ["HF_TOKEN", "PLAIN"])
+@pytest.mark.parametrize("kind", ["training", "script"])
+@pytest.mark.parametrize("spelling", SPELLINGS)
+def test_a_variable_in_any_spelling_has_omegaconfs_value_and_is_not_shared(spelling, kind, name, tmp_path, monkeypatch):
+    monkeypatch.setenv(name, "made-up")
+    given = {"given": spelling.replace("NAME", name)}
+    if kind == "script":
+        spec = {"job_conf": {"script": {"command": "python mine.py", "flags": given, "scores": ["acc {top_1}"]}}}
+    else:
+        conf = {"algorithm": "fedavg", "num_workers": 2, "rounds": 1, "dataset": "digits", "model": {"_target_": "mine.net", **given}}
+        spec = {"mode": "simulate", "allow": ["mine"], "job_conf": conf}
+    (tmp_path / "mine.py").write_text("def net(given): ...")
+    (tmp_path / "conf.yml").write_text(yaml.safe_dump({"job_name": "job", **spec}))
+    config = compose(loaded := load(tmp_path / "conf.yml"))
+    stored = config["conf"]["script"]["flags"] if kind == "script" else config["conf"]["model"]
+    assert with_secret_values(stored)["given"] == OmegaConf.create(given).given
+    assert "made-up" not in str(for_trackers(config))
+    assert (name in loaded.secrets) == ("made-up" not in str(config)) == (name == "HF_TOKEN")
