@@ -83,7 +83,8 @@ class SharedForward:
 
 def _equal(first: Any, second: Tensor) -> bool:
     is_alike = type(first) is type(second) and (first.dtype, first.stride()) == (second.dtype, second.stride())
-    return is_alike and first.device == second.device and torch.equal(first, second)
+    is_whole = is_alike and torch.func.debug_unwrap(first) is first  # Under `vmap`, it stands for many tensors.
+    return is_whole and first.device == second.device and torch.equal(first, second)
 
 
 def _state(module: nn.Module, inputs: Tensor) -> list[Any]:

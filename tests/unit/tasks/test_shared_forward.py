@@ -61,6 +61,7 @@ STEPS = {
     "other inputs later": (lambda model, x: model(-x if model.shift.any() else x), False, 8),
     "a keyword": (lambda model, x: model(x, bias=-2), False, 8),
     "two calls": (lambda model, x: model(x) + model(-x), False, 12),
+    "per sample": (lambda model, x: torch.vmap(lambda sample: model(sample[None])[0])(x), False, 8),
     "forward itself": (lambda model, x: model.forward(x), False, 8),
     **{step.__name__: (step, False, 8) for step in (with_attribute, with_weights, with_hook, with_autocast)},
 }
