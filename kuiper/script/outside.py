@@ -13,7 +13,7 @@ from kuiper.script.command import IMPORT_LOG
 from kuiper.work.folder import LARGE_BYTES, MAX_FILES, WorkFolder
 
 _SETTINGS = (".yaml", ".yml", ".json", ".toml")
-_QUOTED_PATH = re.compile(r"""["'](/(?!proc/|sys/|dev/|etc/)[^"'\n]+)["']""")
+_QUOTED_PATH = re.compile(r"""["'](/(?!proc/|sys/|dev/fd/|dev/std|etc/)[^"'\n]+)["']""")
 _ON_SYS_PATH = re.compile(r"""(?m)^[^#\n]*sys\.path\.\w+\([^"'\n]*["'](/[^"'\n]+)["']""")
 _NEW_PYTHONPATH = re.compile(r"(?m)^[^#\n]*\bPYTHONPATH\W*=(?!.*PYTHONPATH).*")
 

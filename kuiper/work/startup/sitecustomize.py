@@ -27,7 +27,8 @@ PATIENCE = 60.0
 """The seconds for which a job waits until another has written a shared file."""
 _COMPARED, _MOST_READS = 64 << 20, 2000
 _INSTALLED = {"site-packages", "dist-packages"}
-_SYSTEM = ("/proc/", "/sys/", "/dev/", "/etc/", "/usr/", "/run/", sys.base_prefix + "/")
+_SYSTEM = ("/proc/", "/sys/", "/dev/fd/", "/dev/std", "/etc/", "/usr/lib", "/usr/share/", sys.base_prefix + "/lib")
+"""The files that are no inputs. Datasets also lie in /dev/shm, /run/media and /usr/src."""
 _MOST_EVENT_BYTES = 1 << 20
 
 
@@ -215,6 +216,7 @@ class CrashLog:
         owner, name = ("threading", "excepthook") if "threading" in sys.modules else ("_thread", "_excepthook")
         after_call(sys.modules[owner], name, lambda crash: self._note_while_running(crash.exc_value))
         after_import("traceback", self._watch_printing)
+        after_import("multiprocessing.popen_forkserver", lambda module: after_call(module.Popen, "poll", self._adopt))
         __import__("atexit").register(lambda: self._note(getattr(sys, "last_value", None)))
         for name in ("kill", "killpg"):
             after_call(os, name, self._note_kill)
@@ -268,6 +270,13 @@ class CrashLog:
         if number not in (0, 2, 13, 15) and pid not in self._killed:  # SIGINT, SIGPIPE and SIGTERM ask it to end.
             self._announce(pid, "a child was killed by signal %d" % number)
         return pid, self._watched(status, lambda: log_event(self._log, CRASH, str(pid))) if status else status
+
+    def _adopt(self, child: "Any", *_: "Any") -> None:
+        """Watch the status of a child that the fork server has waited for, which does not know who killed it."""
+        if type(child.returncode) is int and child.returncode:
+            child.returncode = self._watched(child.returncode, lambda: log_event(self._log, CRASH, str(child.pid)))
+            if child.pid in self._killed:
+                child.returncode.on_read()
 
     def _code_of(self, status: int) -> int:
         code = self._exit_code(status)  # type: int

@@ -1,8 +1,10 @@
 """Scripts that exit with 0 although their numbers are wrong: they used another run's files, or a child has crashed."""
 
 import json
+import os
 import shutil
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -161,6 +163,23 @@ def test_other_exceptions_are_no_crashes(tmp_path, ending):
     assert curve(job)[1] == 10 and not job["caveats"]
 
 
+@pytest.mark.parametrize(("target", "ending", "code"), [
+    ("signal.pause", "child.kill(), child.join()", 0),
+    ("math.sqrt", "child.join(), child.exitcode == 0", 0),
+    ("math.sqrt", "child.join()", 100),
+    ("signal.raise_signal, args=[9]", "child.join()", 100),
+], ids=["killed helper", "status", "exception", "killed"])
+def test_the_children_of_a_fork_server_are_judged_like_others(tmp_path, target, ending, code):
+    source = f"""
+        import math, multiprocessing, signal
+        if __name__ == "__main__":
+            print("Round 1 acc 10")
+            child = multiprocessing.get_context("forkserver").Process(target={target})
+            child.start(), {ending}
+    """
+    assert curve(*submitted(project(tmp_path, source, SCRIPT), code=code)) == {1: 10}
+
+
 @pytest.mark.parametrize("keys", [{}, {"study": {"grid": {"seed": [1]}}}, {"ps_ip": "localhost", "worker_ips": ["localhost"]}], ids=["job", "study", "two"])
 def test_script_rounds_excuses_a_crash_after_that_round_and_reruns_nothing(tmp_path, keys):
     source = ENDS + "print('Round 2 acc 20'), caught(traceback.print_exc)"
@@ -270,6 +289,18 @@ def test_a_run_depends_on_the_files_that_it_reads_outside_the_project(tmp_path, 
         write_files(tmp_path, {"set": str(score).ljust(size)})
         [job] = submitted(spec)
         assert curve(job) == {1: score} and submitted(spec)[0]["run_id"] == job["run_id"]
+
+
+@pytest.mark.skipif(not os.access("/dev/shm", os.W_OK), reason="needs /dev/shm")
+@pytest.mark.parametrize("reading", ["open(os.path.join('TOP', 'set'))", "os.fdopen(os.open('TOP/set', 0))"], ids=["computed", "named"])
+def test_a_run_depends_on_a_dataset_in_shared_memory(tmp_path, reading):
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as top:
+        source = f"import os\nopen('/dev/urandom', 'rb'), print('Round 1 acc', {reading.replace('TOP', top)}.read())"
+        spec = project(tmp_path, source, SCRIPT, study={"grid": {"seed": [1]}})
+        for score in (50, 70):
+            Path(top, "set").write_text(str(score))
+            [job] = submitted(spec)
+            assert curve(job) == {1: score} and submitted(spec)[0]["run_id"] == job["run_id"]
 
 
 def test_a_run_depends_on_the_entries_of_pythonpath(tmp_path, monkeypatch):
