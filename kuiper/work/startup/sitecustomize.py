@@ -226,6 +226,18 @@ class CrashLog:
         if self._exit_code:
             os.waitstatus_to_exitcode = _StandIn("os", "waitstatus_to_exitcode", self._code_of)
 
+    def watch_exit(self) -> None:
+        """Log an exit of this process with a code other than 0, which the shell that started it may ignore."""
+        pid = os.getpid()
+
+        def leave(code: "Any" = None) -> None:
+            if code and os.getpid() == pid:
+                self._announce(pid, "it called exit(%r)" % (code,))
+            raise SystemExit(code)
+
+        vars(sys)["exit"] = _StandIn("sys", "exit", leave)
+        vars(__import__("builtins")).update(exit=sys.exit, quit=sys.exit)
+
     def _note_main_thread(self) -> None:
         self._main_thread = sys.modules["_thread"].get_ident()
 
@@ -414,6 +426,7 @@ if __name__ == "sitecustomize":
         import_from_copy(os.environ[ORIGINAL], os.environ[COPY])
         for _package in ("lightning.pytorch", "pytorch_lightning"):
             after_import(_package + ".callbacks.progress.rich_progress", show_every_epoch)
+    _is_outermost = SIGNALS in os.environ
     if os.path.isdir(os.path.dirname(os.environ.get(SIGNALS, ""))):  # A container may lack the folder.
         log_signals(os.environ.pop(SIGNALS))
     if os.access(os.path.dirname(os.environ.get(IMPORTS, "")), os.W_OK):
@@ -422,7 +435,10 @@ if __name__ == "sitecustomize":
     if _allocator_log:
         __import__("atexit").register(lambda: log_allocator(_allocator_log, allocator_peak()))
     if os.path.exists(os.environ.get(LEFTOVERS, "")):
-        CrashLog(os.environ[EVENTS]).install()
+        _crashes = CrashLog(os.environ[EVENTS])
+        _crashes.install()
+        if _is_outermost:
+            _crashes.watch_exit()
         _versioned = VersionLog(*os.environ[VERSIONS].split("\n")).open if os.environ.get(VERSIONS) else _open
         _log = ReadLog(os.environ[EVENTS], os.environ[LEFTOVERS], _versioned)
         vars(__import__("builtins"))["open"] = vars(__import__("io"))["open"] = _StandIn("io", "open", _log.open)

@@ -104,7 +104,8 @@ if __name__ == "__main__":
     ("shell", "raise MemoryError", "> out.log 2> /dev/null; true"),
     ("fork", "os.kill(os.getpid(), 9)", ""),
     ("thread", "raise MemoryError", ""),
-], ids=["fork", "spawn", "shell", "redirected", "killed", "thread"])
+    ("shell", "sys.exit('MemoryError')", "2>&1 | cat"),
+], ids=["fork", "spawn", "shell", "redirected", "killed", "thread", "exit"])
 def test_only_a_seed_that_a_crash_has_cut_short_fails(tmp_path, method, crash, ending):
     write_files(tmp_path, {"run.sh": f'python main.py "$@" {ending}'})
     source = CRASHES.replace("METHOD", repr(method)).replace("CRASH", crash)
