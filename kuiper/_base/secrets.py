@@ -89,4 +89,11 @@ def masked(value: Any, name: str = "") -> Any:
         return value
     if is_secret(name) and not (_HARMLESS.match(value) or value.startswith("--")):
         return MASK
+    value = REFERENCE.sub(_without_secret_default, value)
     return _PASSWORD_IN_URL.sub(rf"\1{MASK}", _ASSIGNMENT.sub(rf"\1{MASK}", value))
+
+
+def _without_secret_default(found: re.Match[str]) -> str:
+    """Return `${oc.env:HF_TOKEN}` for `${oc.env:HF_TOKEN,abc}`."""
+    default = found[0][:-1].partition(",")[2].strip()
+    return f"${{oc.env:{found[1]}}}" if is_secret(found[1]) and not _HARMLESS.match(default) else found[0]

@@ -26,6 +26,7 @@ def test_other_names(name):
     ("run --env HF_TOKEN=abc --hf-token=abc +db.password=abc", "run --env HF_TOKEN=*** --hf-token=*** +db.password=***"),
     (["--token", "abc", "--name", "abc"], ["--token", "***", "--name", "abc"]),
     ({"a": {"api_key": "abc", "label_key": "abc"}}, {"a": {"api_key": "***", "label_key": "abc"}}),
+    ("${oc.env:HF_TOKEN,abc} ${oc.env:HF_TOKEN,null} ${oc.env:DATA,abc}", "${oc.env:HF_TOKEN} ${oc.env:HF_TOKEN,null} ${oc.env:DATA,abc}"),
     ("https://me:abc@example.org/a", "https://me:***@example.org/a"),
 ])
 def test_a_literal_is_masked(setting, shown):
