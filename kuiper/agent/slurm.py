@@ -90,11 +90,11 @@ def main(folders: list[str]) -> int:
 
 
 def supervise(here: list[str], folders: list[str], job: str, restarts: int, logged: int, signals: set[int]) -> None:
-    """Start the tasks, and react to signals and lost processes until all tasks have ended."""
+    """Start the tasks, and react to signals and lost processes until all tasks have ended or are lost."""
     server, recovers = folders[0], REQUEUES in os.environ
     settled, silence = not recovers, Silence(folders)
     for ended in start_tasks(here, folders):
-        while not select.select([ended], [], [], POLL)[0]:
+        while not select.select([ended], [], [], POLL)[0] and not silence.has_only_lost_processes():
             if recovers and not signals and (silence.has_lost_process() or has_died(server)):
                 requeue_after_loss(folders, job, restarts, signals)
             attend(folders, signals)
@@ -123,6 +123,8 @@ class Silence:
         self._folders = folders
         self._beats: dict[str, object] = {}
         self._missed = dict.fromkeys(folders, 0)
+        self._last_beats: list[object] = []
+        self._silent_polls = 0
 
     def has_lost_process(self) -> bool:
         """Return True if a process that was not asked to end has had no heartbeat for too long."""
@@ -134,6 +136,18 @@ class Silence:
             self._beats[folder] = beat
             self._missed[folder] = self._missed[folder] + 1 if is_silent and not has(folder, "stop") else 0
         return max(self._missed.values()) * timeouts.HEARTBEAT >= timeouts.requeue_silence()
+
+    def has_only_lost_processes(self) -> bool:
+        """Return True if the server has ended, and all other processes have been silent for too many polls.
+
+        srun would wait for them, and the job would keep its nodes until its time limit.
+        """
+        if not has(self._folders[0], "exit.json"):
+            return False
+        beats: list[object] = [read(folder, "heartbeat") for folder in self._folders]
+        self._silent_polls = self._silent_polls + 1 if beats == self._last_beats else 0
+        self._last_beats = beats
+        return self._silent_polls * POLL >= timeouts.requeue_silence()
 
 
 def requeue_after_loss(folders: list[str], job: str, restarts: int, signals: set[int]) -> None:

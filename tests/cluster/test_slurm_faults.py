@@ -246,6 +246,18 @@ def test_a_job_is_requeued_if_a_node_returns_before_slurm_marks_it_down(recoveri
     assert trajectory(run_dir) == trajectory(forked.follow(recovering.spec, "job_name=alone", simulate=True))
 
 
+def test_a_failed_job_frees_its_nodes_if_a_node_returns_before_slurm_marks_it_down(slurm: SlurmLab, tmp_path: Path) -> None:
+    site = Slurm(slurm)
+    job = submit(site.spec(tmp_path, "job", {**CONF, "silence": 5}, 1, "1h"))
+    wait_for(lambda: list(site.folder(job, "ps").glob("checkpoint/*.checkpoint")), SECONDS)
+    [node] = (one["host"] for one in status("job")["processes"] if one["name"] == "worker_1")
+    slurm.kill(node)
+    slurm.heal(node)
+    wait_for(lambda: not slurm.run("squeue", "-h"), SECONDS)
+    assert status("job")["state"] == "FAILED"
+    nothing_left(job)
+
+
 def test_a_job_with_retry_stays_cancelled_after_an_earlier_preemption(recovering: Recovering) -> None:
     recovering.preempt("REQUEUE")
     recovering.is_requeued()
