@@ -226,12 +226,13 @@ def _norm(values: Tensor) -> float:
     return float(torch.linalg.vector_norm(values, dtype=torch.float64))
 
 
-def _is_close(first: Tensor, second: Tensor, origin: Tensor | float = 0.0) -> bool:
+def _is_close(first: Tensor, second: Tensor, origin: Tensor | None = None) -> bool:
     """Compare two tensors, relative to the second one's distance from an origin. Values that are not finite are 0."""
     if torch.equal(first, second):
         return True
     first, second = (each.nan_to_num(0.0, 0.0, 0.0) for each in (first, second))
-    return _norm(first - second) <= _RELATIVE * _norm(second - origin) + _ROUNDING * _norm(second)
+    change = second if origin is None else second - origin.nan_to_num(0.0, 0.0, 0.0)
+    return _norm(first - second) <= _RELATIVE * _norm(change) + _ROUNDING * _norm(second)
 
 
 def _same_outcome(first: Outcome, second: Outcome, before: Tensor) -> bool:

@@ -37,6 +37,7 @@ def rated(run_dir):
     (ATTACKED | NORM | {"server_update": fn("overwriting", how="median")}, {"statistics undefended": "running statistics"}),
     (ATTACKED | NORM | {"server_update": fn("overwriting", how="median", statistics=True)}, {}),
     ({"server_update": fn("faulty_server", fault="global"), "self_check": True}, {"unchecked": "called again"}),
+    ({"server_update": fn("overwriting"), "optimizer": {"sgd": {"lr": 1e30}}, "self_check": True}, {}),
     ({"evaluate": fn("without_state"), "primary_metric": "top_1", "scores": ["per_class", "nodes"], "server_update": fn("nothing")}, {"evaluate bypassed": "per_class"}),
 ])
 def test_a_run_gets_exactly_the_caveats_that_apply(tmp_path, conf, expected):
