@@ -5,7 +5,6 @@ import math
 import operator
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import chain
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -23,7 +22,7 @@ from kuiper.boundary.seeding import seeded
 from kuiper.data import Dataset, Source
 from kuiper.data.masking import hide
 from kuiper.data.sampling import stratified_order
-from kuiper.data.source import Batch, TensorSource, tensors_in, to_device
+from kuiper.data.source import Batch, TensorSource, to_device
 from kuiper.data.targets import class_of
 from kuiper.errors import SpecError
 from kuiper.learner.batches import Batches
@@ -42,7 +41,7 @@ log = logging.getLogger(__name__)
 _TRUSTED = 2000  # training samples from which BatchNorm statistics are re-estimated
 _BATCH = 250  # of them a forward pass
 EVALUATION_KEY = int(random.keys(0, "evaluation"))
-_STATISTICS = "BatchNorm statistics"
+_STATISTICS, _NODES = "BatchNorm statistics", "scores of one model at nodes"
 _LAST_PUT: WeakKeyDictionary[FlatModel, tuple[Any, ...]] = WeakKeyDictionary()
 _NO_METRICS = UserMetrics(None, {})
 
@@ -198,32 +197,14 @@ def training_loss(
 def _scores_of_nodes(
     model: FlatModel, data: Dataset, part: str, shards: Sequence[np.ndarray], seed: int
 ) -> list[Scored]:
+    """Give each node batches of its own, because padding and batch statistics depend on the rest of a batch."""
     source = data.test if part == "test" else data.train_as_test
-    if not source.independent:  # padding and random transforms: each node has batches of its own
-        return [_scores(model, data, source.subset(shard), of_client=True) for shard in shards]
-    source = source.subset(np.concatenate(shards))
-    if data.masked and part != "test":  # in the test set they are hidden already
-        source = TensorSource(*hide(*source.take(np.arange(len(source))), data.masked, data.vocabulary, seed, 0, 0))
-    owners = np.repeat(np.arange(len(shards)), [len(shard) for shard in shards])
-    if hasattr(model.task, "_user_metrics") or isinstance(model.task, StepTask):
-        places = (np.flatnonzero(owners == node) for node in range(len(shards)))
-        return [_scores(model, data, source.subset(each), of_client=True) for each in places]
-    totals: list[dict[str, Any]] = [{} for _ in shards]
-    for node, sums in chain.from_iterable(reduced_batches(model, data, source, partial(_node_sums, model, owners))):
-        totals[node] = _added(totals[node], sums)
-    return [Scored(model.task.scores(total)) for total in totals]
-
-
-def _node_sums(model: FlatModel, owners: np.ndarray, outputs: Any, held: Any, start: int) -> list[tuple[int, Any]]:
-    """Return each node that has samples in a batch, with the task's sums over these."""
-    count = len(tensors_in(held)[0])
-    if owners[start] == owners[start + count - 1]:
-        return [(int(owners[start]), model.task.sums(outputs, held))]
-    nodes, sizes = np.unique(owners[start : start + count], return_counts=True)
-    return [
-        (node, model.task.sums(*select((outputs, held), slice(end - size, end), count)))
-        for node, size, end in zip(nodes.tolist(), sizes.tolist(), sizes.cumsum(0).tolist(), strict=True)
-    ]
+    if source.independent and data.masked and part != "test":  # in the test set they are hidden already
+        source = TensorSource(*hide(*source.take(np.concatenate(shards)), data.masked, data.vocabulary, seed, 0, 0))
+        shards = np.split(np.arange(len(source)), np.cumsum([len(shard) for shard in shards[:-1]], dtype=int))
+    score, scored = partial(_scores, model, data, of_client=True), [model.messages.scored or 0]
+    tasks = [PoolTask(partial(score, source.subset(shard)), scored, len(shard), reads_module=True) for shard in shards]
+    return list(scoring_pool(model).map(_NODES, tasks))
 
 
 def _scores(
@@ -251,7 +232,8 @@ def _scores(
     needs_outputs = task_scores or own.metrics or confusion is not None
     reduce = partial(_batch_results, model, task_scores, bool(own.metrics), 0 if confusion is None else len(confusion))
     keeps_much = bool(own.metrics) and source.labels is None  # predictions for each token or pixel
-    with sandbox(model.module if model.step.facts.key == TRAIN_STEP and task_scores else None):
+    may_change = model.behaviour.running or (model.step.facts.key == TRAIN_STEP and task_scores)
+    with sandbox(model.module if may_change else None):
         results = reduced_batches(model, data, source, reduce, keeps_much=keeps_much) if needs_outputs else ()
         for sums, for_metrics, pairs in results:
             total = _added(total, sums)

@@ -82,7 +82,8 @@ def plainly(code: UserCode, module: nn.Module, like: Scored) -> Scores:
     with _attempt():
         if isinstance(task, StepTask):  # It learns how its targets are aligned.
             inputs, targets = samples.take()
-            task.check(task.forward(module, inputs), targets, like.classes)
+            with sandbox(module):
+                task.check(task.forward(module, inputs), targets, like.classes)
             seed_with_gpu(EVALUATION_KEY)
         layers: list[Any] = [module.get_submodule(name) for name in like.reestimated]
         if layers:
@@ -90,7 +91,8 @@ def plainly(code: UserCode, module: nn.Module, like: Scored) -> Scores:
             module.eval()
         if not (isinstance(task, StepTask) and task.scores_nothing):
             inputs, targets = samples.take()
-            scores = task.scores(task.sums(task.forward(module, inputs), targets))
+            with sandbox(module):
+                scores = task.scores(task.sums(task.forward(module, inputs), targets))
         if (own := getattr(task, "_user_metrics", None)) is not None:
             with sandbox(module, EVALUATION_KEY):
                 scores = scores | own.evaluated(module, EvaluationBatches(read, samples, len(samples)))
