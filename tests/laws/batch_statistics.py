@@ -36,3 +36,7 @@ def net(kind):
 def own_loss(model, batches):
     [(x, y)] = batches
     return {"own_loss": nn.functional.cross_entropy(model(x), y)}
+
+
+def on_all_samples(model, batches, local_data):
+    model(torch.stack([x for x, _ in local_data]))

@@ -51,3 +51,10 @@ def test_the_test_set_leaves_no_trace_in_the_validation_score(tmp_path):
     run_dir = run(tmp_path, "running", {"primary_metric": "top_1"})
     expected = plain_loss("running", run_dir, mine.data()["validation"])
     assert events(run_dir, "evaluation")[-1]["validation_loss"] == pytest.approx(expected, rel=1e-5)
+
+
+@pytest.mark.parametrize("self_check", [True, False])
+def test_trial_calls_leave_no_trace_in_the_initial_buffers(tmp_path, self_check):
+    run_dir = run(tmp_path, "running", {"local_update": fn("on_all_samples"), "self_check": self_check})
+    pooled = torch.cat([each.tensors[0] for each in mine.data()["train"]])
+    torch.testing.assert_close(own_jobs.weights(run_dir)["0.mean"], pooled.mean(0))
