@@ -119,3 +119,10 @@ def test_accumulation_over_tokens_is_recognised(tmp_path, parts, task, is_affect
     conf = {"grad_accumulation": parts, "task": {"_name_": task}}
     faults = corrections.faults_of(StoredRun(tmp_path, {"job": {"rules": "0.12.0"}, "conf": conf}))
     assert sum("accumulated" in fault.sentence for fault in faults) == is_affected
+
+
+@pytest.mark.parametrize("tracks", [True, False])
+def test_a_model_that_normalizes_by_the_batch_is_recognised(tmp_path, tracks):
+    conf = {"model": {"_target_": "mine.Net", "track_running_stats": tracks}}
+    faults = corrections.faults_of(StoredRun(tmp_path, {"job": {"rules": "0.12.0"}, "conf": conf}))
+    assert sum("samples of others" in fault.sentence for fault in faults) == (not tracks)

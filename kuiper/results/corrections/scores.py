@@ -11,6 +11,7 @@ from kuiper.results.script_scores import is_numbered
 
 _IGNORES = re.compile(r"ignore_index|-100\b")
 _COUNTERS = re.compile(r"\.(current_epoch|global_step)\b")
+_BY_BATCH = re.compile(r"track_running_stats\W+False")
 _SUMS = re.compile(r"""reduction\s*=\s*["']sum|size_average\s*=\s*False""")
 
 
@@ -38,6 +39,10 @@ def equally_weighted_parts(run: StoredRun) -> Affected:
 def constant_counters(run: StoredRun) -> Affected:
     is_lightning = run.conf.get("train_step") == "lightning"
     return POSSIBLY if is_lightning and any(map(_COUNTERS.search, run.used_sources())) else NO
+
+
+def shared_batch_statistics(run: StoredRun) -> Affected:
+    return POSSIBLY if any(map(_BY_BATCH.search, [str(run.choice("model")), *run.used_sources()])) else NO
 
 
 def counted_unchanged_weights(run: StoredRun) -> Affected:
