@@ -55,7 +55,8 @@ def split(given: Any, report: Report) -> tuple[Any, dict[str, dict[str, Any]]]:
             continue
         for name, options in item.items():
             if name not in OPTIONS:
-                remedy = _EXAMPLE if name in OPTIONS["wandb"] else schema.nearest(name, OPTIONS)
+                dotted = f"{_EXAMPLE}; an override is tracker.wandb.{name}=VALUE"
+                remedy = dotted if name in OPTIONS["wandb"] else schema.nearest(name, OPTIONS)
                 report("tracker", f"names {schema.shown(name)}, which is not wandb or tensorboard", remedy)
             elif isinstance(options, dict | None):
                 names.append(name)

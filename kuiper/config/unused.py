@@ -106,8 +106,8 @@ def unused_values(spec: Spec, jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) ->
         jobs: the spec and the resolved configuration of every job of `spec`.
 
     Raises:
-        InvalidSpec: an override sets a parameter that another one in the file excludes, or a choice would run with
-            its default in place of a value that the spec wrote for the choice that it replaces.
+        InvalidSpec: an override sets a parameter that the file's study or another parameter excludes, or a choice
+            would run with its default in place of a value that the spec wrote for the choice that it replaces.
     """
     if spec.variants:
         parts = (
@@ -122,7 +122,9 @@ def unused_values(spec: Spec, jobs: Sequence[tuple[Spec, Mapping[str, Any]]]) ->
     every = [_Job(one, config["conf"], _written(one, known)) for one, config in jobs]
     settings = [*spec.document.dropped, *spec.document.replaced.items()]
     replaced = [leaf for key, node in settings for leaf in _leaves(key, node, known)]
-    base = {leaf.key: leaf for leaf in replaced} | _written(spec, known)
+    written = _written(spec, known)
+    kept = {leaf.key: leaf for leaf in replaced if leaf.value == written.get(leaf.key, leaf).value}
+    base = {leaf.key: leaf for leaf in replaced} | written | kept  # A kept value was not typed with its new choice.
     lost = {key: problem for key, leaf in base.items() if (problem := _lost(leaf, every, known))}
     lost |= {problem.key: problem for problem in _lost_within(spec, every, known)}
     if lost and (spec.parent or not spec.is_of_stored_run):  # In a fork, only a new override can replace a choice.
@@ -235,9 +237,10 @@ def _dropped(leaf: _Leaf, jobs: Sequence[_Job]) -> Problem | None:
             argument = shlex.quote(f"{leaf.key}={_yaml(leaf.value)}")
             is_in_choice = any(job.spec.location("job_conf", leaf.group) == other.location for job in jobs)
             return leaf.problem(reason, f"to keep it, add the trailing argument {argument}") if is_in_choice else None
-        outranks = first.precedence(leaf.location) == _COMMAND_LINE > first.precedence(other.location)
-        remedy = "change it there, or spell the key exactly as that axis does"
-        return leaf.problem(f"{other.location} sets it too", remedy) if outranks else None
+        if first.precedence(leaf.location) == _COMMAND_LINE > first.precedence(other.location):
+            remedy = "change it there, or spell the key exactly as that axis does"
+            raise InvalidSpec([leaf.problem(f"{other.location} sets {other.key}", remedy)])
+        return None
     is_deliberate = first.precedence(location) > first.precedence(leaf.location)
     is_deliberate |= first.is_merged_after(replace(leaf, location=location), leaf)
     return None if is_deliberate else leaf.problem(reason, "remove it")

@@ -10,8 +10,8 @@ from kuiper._base.score.names import named_metric
 from kuiper.spec import schema, study_methods
 from kuiper.spec.launcher_block import Reader
 from kuiper.spec.schema import STUDY, TUNE
-from kuiper.spec.source import OVERRIDES, KeyPath
-from kuiper.spec.study import MAX_CELLS, Axis, Study, matches
+from kuiper.spec.source import ARGUMENT, OVERRIDES, KeyPath
+from kuiper.spec.study import MAX_CELLS, Axis, Study, laid, matches
 from kuiper.spec.study_search import read_tune_on, with_search
 
 BLOCK = "study"
@@ -37,6 +37,7 @@ def read(reader: Reader, block: Mapping[str, Any], job_conf: dict[str, Any], gro
     if isinstance(job_conf.get("seed"), list) and (axis := _seeds(reader, job_conf)):
         axes.append(axis)
     _report_twice(reader, axes)
+    _drop_replaced(reader, axes, job_conf, groups)
     if known["methods"]:
         if (methods := study_methods.read(reader, known["methods"], axes, job_conf, groups)) is None:
             return None
@@ -147,7 +148,7 @@ def _fixed(reader: Reader, axis: Axis) -> bool:
 
 
 def _overridden(reader: Reader, key: str) -> bool:
-    return reader.document.location("job_conf", key).startswith(OVERRIDES)
+    return reader.document.locations.get(("job_conf", key), "").startswith(OVERRIDES)
 
 
 def _chosen(reader: Reader, axis: Axis, job_conf: Mapping[str, Any]) -> dict[str, list[Any]]:
@@ -163,6 +164,15 @@ def _chosen(reader: Reader, axis: Axis, job_conf: Mapping[str, Any]) -> dict[str
         f"give values that stand in study.together, or set {others} with -o as well",
     )
     return {}
+
+
+def _drop_replaced(reader: Reader, axes: list[Axis], job_conf: Mapping[str, Any], groups: Path) -> None:
+    """Remove from the values of the axes each parameter that an argument or another axis sets, so no label shows it."""
+    keys = [key for key in job_conf if reader.document.location("job_conf", key).startswith(ARGUMENT)]
+    lists = {key: values for axis in axes for key, values in axis.values.items() if isinstance(values, list)}
+    for key in lists.keys() - reader.document.file_values.keys():
+        if replaced := {other: None for other in (*keys, *lists) if other.startswith(f"{key}.")}:
+            lists[key][:] = [laid({key: value}, replaced, groups).get(key, value) for value in lists[key]]
 
 
 def _seeds(reader: Reader, job_conf: dict[str, Any]) -> Axis | None:

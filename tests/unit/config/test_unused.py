@@ -42,7 +42,6 @@ def check(arguments=""):
 @pytest.mark.parametrize("setting, grid, arguments, start, remedy", [
     ("optimizer.momentum: 0.5", "optimizer: [adam, adamw]", "", "conf.yml:2: optimizer.momentum", "remove it"),
     (BOTH, "", "", "conf.yml:2: algorithm.local_steps is 5", "-o algorithm.local_epochs=null"),
-    (FOUR, "optimizer.lr: [1, 2]", "-o optimizer.sgd.lr=3", "-o optimizer.sgd.lr=3", "as that axis does"),
     (FOUR, "", "-o algorithm.local_epoch=null", "-o algorithm.local_epoch=null", "did you mean 'local_epochs'?"),
 ])
 def test_an_unused_value_is_reported(setting, grid, arguments, start, remedy):
@@ -50,6 +49,46 @@ def test_an_unused_value_is_reported(setting, grid, arguments, start, remedy):
     result = check(arguments)
     [note] = result["notes"]
     assert result["ok"] and note.startswith(f"warning: {start}") and remedy in note
+
+
+RATES = "optimizer: [{sgd: {lr: 0.2}}, {adam: {lr: 0.002}}]"
+
+
+@pytest.mark.parametrize("grid, arguments, key", [
+    ("optimizer.lr: [1, 2]", "-o optimizer.sgd.lr=3", "optimizer.lr"),
+    ("optimizer.sgd.lr: [1, 2]", "optimizer.lr=3", "optimizer.lr"),
+    ("optimizer.lr: [1, 2]", "optimizer={adam:{lr:3}}", "optimizer.lr"),
+    (RATES, "-o optimizer.lr=3", "optimizer.lr"),
+    ("algorithm.local_steps: [1, 2]", "algorithm.local_epochs=3", "algorithm.local_epochs"),
+])
+def test_an_override_that_the_grid_would_replace_is_refused(grid, arguments, key):
+    write(FOUR, grid)
+    [problem] = check(arguments)["problems"]
+    assert (problem["key"], arguments in problem["where"]) == (key, True) and "conf.yml:9" in problem["message"]
+
+
+def jobs(*arguments):
+    """Return the optimizer and the learning rate of each job, by its name."""
+    spec = load(Path("conf.yml"), arguments=arguments, multirun=True)
+    optimizers = {one.cell.name: config["conf"]["optimizer"] for one, config in composed(spec, True)}
+    return {name: (optimizer["_name_"], optimizer["lr"]) for name, optimizer in optimizers.items()}
+
+
+@pytest.mark.parametrize("grid, arguments, expected", [
+    (RATES, [], {"optimizer=sgd.0.2": ("sgd", 0.2), "optimizer=adam.0.002": ("adam", 0.002)}),
+    (RATES, ["optimizer.lr=3"], {"optimizer=sgd": ("sgd", 3), "optimizer=adam": ("adam", 3)}),
+    (f"{RATES}, optimizer.lr: [3]", [], {"optimizer=sgd,lr=3": ("sgd", 3), "optimizer=adam,lr=3": ("adam", 3)}),
+    ("optimizer: [{sgd: {lr: 0.2, momentum: 0.5}}]", ["optimizer.lr=3,4"],
+     {"optimizer=sgd.0.5,lr=3": ("sgd", 3), "optimizer=sgd.0.5,lr=4": ("sgd", 4)}),
+    ("optimizer.lr: [1, 2]", ["study.grid.optimizer.lr=[3,4]"], {"lr=3": ("sgd", 3), "lr=4": ("sgd", 4)}),
+    ("optimizer.lr: [1, 2]", ["job_conf={batch_size:4}"], {"lr=1": ("sgd", 1), "lr=2": ("sgd", 2)}),
+    ("optimizer.lr: [1, 2]", ["optimizer=adam"], {"lr=1": ("adam", 1), "lr=2": ("adam", 2)}),
+    ("optimizer.lr: [1, 2]", ["optimizer=sgd", "labels.optimizer.lr=Rate"], {"lr=1": ("sgd", 1), "lr=2": ("sgd", 2)}),
+])
+def test_the_name_of_a_job_has_the_values_that_it_runs_with(grid, arguments, expected):
+    write(FAST, grid)
+    assert jobs(*arguments) == expected
+    assert check(shlex.join(["-m", *arguments]))["notes"] == []
 
 
 @pytest.mark.parametrize("setting, grid, key, remedy", [
