@@ -23,7 +23,7 @@ from kuiper.record.atomic import as_record_error
 LARGE_BYTES, SHARED_FILE_BYTES = 1 << 17, 1 << 21
 """The size from which a state gets its own file, and the size at which a file of smaller states is full."""
 _TRIM_BYTES = 1 << 28
-"""States that pass through memory fragment the heap, so it is trimmed whenever so many bytes have gone to disk."""
+"""Replaced and spilled states leave holes in the heap, so it is trimmed whenever so many bytes have been added."""
 Pieces = Sequence[bytes | bytearray | Tensor]
 """The parts of a state. In a file, each begins at a multiple of 8 bytes from the first."""
 
@@ -90,6 +90,10 @@ class StateStore:
     def add(self, pieces: Pieces) -> Version:
         """Store a new version. It takes over the tensor objects, and copies those whose memory has other users."""
         version = Version(_size(pieces), pieces)
+        self._untrimmed += version.size
+        if self._untrimmed > _TRIM_BYTES:
+            self._untrimmed = 0
+            trim()
         if self.folder is None or self.in_memory + version.size <= self.limit:
             version.pieces = [_unshared(each) if isinstance(each, Tensor) else each for each in pieces]
             self.in_memory += version.size
@@ -171,10 +175,6 @@ class StateStore:
                 self.folder.rmdir()
 
     def _spill(self, version: Version) -> None:
-        self._untrimmed += version.size
-        if self._untrimmed > _TRIM_BYTES:
-            self._untrimmed = 0
-            trim()
         if version.size >= LARGE_BYTES:
             self._write([version])
             version.pieces = None
