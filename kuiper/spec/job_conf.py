@@ -128,7 +128,7 @@ class JobConf:
     )
     fine_tune_lr: float | None = declare("learning rate of these steps; empty: the optimizer's", above=0)
     client_state_memory: Bytes = declare(
-        "memory per process for the state of clients and of your functions; the rest goes to disk", default="2GB"
+        "memory per process for the state of clients, also that of your functions; the rest goes to disk", default="2GB"
     )
     partition_among: Literal["all", "honest"] = declare(
         "workers that share the training set; with honest, each Byzantine worker copies an honest worker's data",

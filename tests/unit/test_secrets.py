@@ -47,6 +47,7 @@ SPELLINGS = [
 ]
 
 
+@pytest.mark.quick(rows=3)
 @pytest.mark.parametrize("name", ["HF_TOKEN", "PLAIN"])
 @pytest.mark.parametrize("kind", ["training", "script"])
 @pytest.mark.parametrize("spelling", SPELLINGS)

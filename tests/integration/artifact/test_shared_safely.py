@@ -162,6 +162,7 @@ def test_a_failed_call_shows_its_own_error_and_records_no_secret(monkeypatch):
     assert [path for path in Path("logs/job").rglob("*") if path.is_file() and b"made-up" in path.read_bytes()] == []
 
 
+@pytest.mark.quick
 def test_a_job_in_this_process_records_the_reference_of_a_secret(monkeypatch):
     monkeypatch.setenv("HF_TOKEN", "made-up-token")
     Path("refusing.py").write_text("def net(token):\n    raise LookupError(token)\n")

@@ -35,6 +35,7 @@ CASES = {
 }
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("name", CASES)
 def test_the_parts_add_up_to_the_whole_batch(name):
     make_task, targets, loss = CASES[name]

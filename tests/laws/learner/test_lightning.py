@@ -133,6 +133,7 @@ def test_a_batch_is_skipped_as_under_a_trainer(tmp_path, caplog):
     assert "returned None" in message
 
 
+@pytest.mark.quick(rows=1)
 @pytest.mark.parametrize(("name", "arguments"), [
     ("WarmingUp", {"counter": "current_epoch"}),
     ("WarmingUp", {"counter": "global_step"}),

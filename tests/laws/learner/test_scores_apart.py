@@ -36,6 +36,7 @@ def as_table(folder):
     return {"table": {"root": str(folder), "train": "train.csv", "test": "test.csv", "client": "user", "standardise": False}}
 
 
+@pytest.mark.quick(rows=2)
 @pytest.mark.parametrize("conf", [{}, {"pool": 2}, {"evaluate": fn("own_loss")}], ids=["alone", "pool", "evaluate"])
 @pytest.mark.parametrize("kind", ["batch", "running"])
 def test_each_client_is_scored_as_if_it_were_the_only_one(tmp_path, kind, conf):

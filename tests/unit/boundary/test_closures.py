@@ -95,6 +95,7 @@ PLACES = {
 }
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("place", PLACES)
 def test_a_copy_counts_on_its_own(place):
     put, get = PLACES[place]

@@ -188,6 +188,7 @@ def test_a_function_that_may_well_be_called(write: Write, module: str) -> None:
     compose(load(write({"aggregator": "mine"}, {**RULE, "mine.py": module})))
 
 
+@pytest.mark.quick(rows=2)
 @pytest.mark.parametrize(("group", "second", "is_refused"), [
     *(("aggregator", second, True) for second in ("tau=0.4", "iterations=10", "clip=None", "eps=0.0", "samples", "weights=None")),
     *(("aggregator", second, False) for second in ("f=2", "byzantine", "*more")),

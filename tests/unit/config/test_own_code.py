@@ -99,6 +99,7 @@ def test_an_import_that_may_work_in_the_job_draws_a_warning(checked, first, caus
     assert code == 0 and "warning:" in said and "not checked" in said and cause in said
 
 
+@pytest.mark.quick
 def test_a_long_import_is_reported_and_finishes_the_file_that_it_writes(checked, tmp_path, monkeypatch):
     os.mkfifo(reported := tmp_path / "reported")
     monkeypatch.setattr(own_code, "SECONDS", 0)

@@ -289,6 +289,7 @@ def test_a_pattern_may_name_the_line_before_it(scores, block):
     assert scores_of(curve) == {1: {"top_1": 10}, 2: {"top_1": 20}} and not curve.caveats(is_complete=True)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("output", "ambiguous", "edited", "last"), [
     ("Test acc 53\nTrain acc 92\nTest acc 54\nTrain acc 93\n", ["acc {top_1}"], ["Test acc {top_1}"], 54),
     ("Round 1\nacc 53\nRound 2\nacc 54\nBest acc 99\n", ["acc {top_1}"], ["Round {step}", "acc {top_1}"], 54),
