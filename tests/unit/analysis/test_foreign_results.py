@@ -80,11 +80,16 @@ def test_a_table_joins_the_axes_of_kuiper_s_runs_and_gets_welch_s_test(tmp_path)
         ("Ours", "digits"): (92, True), ("Ours", "cifar10"): (52, False),
         ("Theirs", "digits"): (83, False), ("Theirs", "cifar10"): (63, True)}
     assert cells["Theirs", "digits"].p_value == pytest.approx(stats.ttest_ind([91, 92, 93], [82, 84], equal_var=False).pvalue)
-    assert "Welch" in kuiper.table(runs).caption and "paired" not in kuiper.table(runs).caption
     assert means(runs, value="rounds_to_target", target=70)["Theirs", "digits"] == 10
     assert means(runs, value="bytes_to_target", target=80)["Theirs", "digits"] == 20_000
     assert kuiper.table(runs, value="time_to_target", target=70).cells["Theirs", "digits"].remark == "not evaluated"
     assert any("Theirs come from another program" in str(note) and "acc as top_1" in str(note) for note in runs.notes)
+
+
+def test_the_legend_of_a_tie_with_another_program_names_welch_s_test(tmp_path):
+    own = [own_run(tmp_path, "Ours", seed, 90.0 + seed) for seed in (1, 2, 3)]
+    caption = kuiper.table(kuiper.load(*own, write(tmp_path, "seed,round,acc\n1,20,91.4\n2,20,91.9\n3,20,92.4\n"))).caption
+    assert "Welch" in caption and "paired" not in caption
 
 
 def test_an_axis_that_goes_with_the_dataset_needs_no_column(tmp_path):
