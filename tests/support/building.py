@@ -21,7 +21,6 @@ from kuiper.runtime.build.optimizer import build_optimizer
 from kuiper.runtime.build.settings import Settings, Site
 from kuiper.runtime.build.user_code import UserCode
 from kuiper.runtime.build_steps import LocalParts, build_local
-from kuiper.runtime.checks import self_check
 
 
 class PartBuilder:
@@ -71,5 +70,5 @@ class PartBuilder:
 def wrapping_modules(wrapper: Callable[..., nn.Module]) -> Iterator[None]:
     """Call `wrapper(build_module, *arguments)` for each module of a job and of its self-check."""
     wrapped = partial(wrapper, model.build_module)
-    with mock.patch.object(model, "build_module", wrapped), mock.patch.object(self_check, "build_module", wrapped):
+    with mock.patch.object(model, "build_module", wrapped):
         yield
