@@ -4,6 +4,7 @@ import json
 import shutil
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ from kuiper.analysis import groups
 from kuiper.analysis.runs import load_runs
 from kuiper.record.metrics import read_metrics
 from kuiper.results.caveats import CaveatWarning
+from tests.support.agents import until
 from tests.support.run_dirs import write_run
 from tests.support.scripts import output, project, submitted
 
@@ -39,6 +41,12 @@ def study_of(folder: Path, size: int) -> Path:
     return project(folder, script={"flags": {"seed": "${seed}"}}, study={"grid": {"seed": list(range(size))}})
 
 
+def are_settled(jobs: list[dict]) -> bool:
+    """A job that has only just ended costs more reads once, until a command has stored its final state."""
+    output("status", "job")
+    return all(json.loads(Path(job["run_dir"], "job.json").read_text()).get("final") for job in jobs)
+
+
 def test_each_further_job_costs_a_command_the_same_number_of_reads(tmp_path, monkeypatch):
     commands = [
         ("plan", "conf.yml"),
@@ -51,7 +59,7 @@ def test_each_further_job_costs_a_command_the_same_number_of_reads(tmp_path, mon
     for size in (2, 4, 6):
         folder, count = tmp_path / str(size), tmp_path / "count"
         monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / f"state{size}"))
-        submitted(study_of(folder, size))
+        until(partial(are_settled, submitted(study_of(folder, size))))
         for command in commands:
             words = [sys.executable, "-c", COUNT_READS, str(count), *command]
             subprocess.run(words, cwd=folder, check=True, capture_output=True)
