@@ -1,6 +1,6 @@
 """Time, connections and bytes of jobs on very many hosts, for the submitter and for the whole machine.
 
-    python -m evals.hosts.run [HOSTS]        200 hosts: some minutes; writes results.md beside it
+    python -m evals.hosts.run [HOSTS]        200 hosts: about ten minutes; writes results.md beside it
 
 Hosts are sshds on 127.0.0.2 and on, which share this machine's cores with the submitter; processes do nothing.
 """
@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from evals.machine import measured_with
-from kuiper.cluster.hosts import ssh_config, transport
+from kuiper.cluster.hosts import ssh_config
 from kuiper.cluster.runs import watch
 from kuiper.cluster.runs.stop import stop
 from tests.cluster.idle import counted, submit_idle, write_spec
@@ -64,17 +64,17 @@ def now() -> Counter[str]:
 
 def count() -> None:
     """Count from now on."""
-    direct, ask = transport._direct, ssh_config._ask_ssh
+    connect, ask = socket.create_connection, ssh_config._ask_ssh
 
-    def connected(route: ssh_config.Route) -> socket.socket:
+    def connected(*address: Any) -> socket.socket:
         counts["connections"] += 1
-        return CountedSocket(fileno=direct(route).detach())
+        return CountedSocket(fileno=connect(*address).detach())
 
     def asked(*words: Any) -> Any:
         counts["processes"] += 1
         return ask(*words)
 
-    transport._direct, ssh_config._ask_ssh = connected, asked
+    socket.create_connection, ssh_config._ask_ssh = connected, asked  # type: ignore[assignment]
 
 
 def measure(conf: str) -> None:

@@ -3,6 +3,7 @@
 PEER_PYTHON -m evals.speed.peer_rounds {mlp,cnn,shufflenet} CLIENTS PER_ROUND SAMPLES BATCH
 """
 
+import asyncio
 import os
 import sys
 from collections.abc import Callable
@@ -45,6 +46,7 @@ def pfl(kind: str, clients: int, per_round: int, samples: int, batch: int, turn:
             turn()
             return False, Metrics()
 
+    asyncio.set_event_loop(asyncio.new_event_loop())  # pfl expects one, and Python 3.14 no longer creates it.
     module = network(kind)
     module.loss = lambda x, y: functional.cross_entropy(module(x), y)
     module.metrics = lambda x, y: {}
