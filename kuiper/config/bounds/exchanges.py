@@ -1,12 +1,10 @@
 """Checks of `algorithm.exchanges`."""
 
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Any
 
 from kuiper import registry
 from kuiper.boundary.functions import EXCHANGE, FUNCTIONS, LOCAL_UPDATE, SERVER_MESSAGE, SERVER_UPDATE
-from kuiper.compat.keys import without_parameter
 from kuiper.config import inline, targets
 from kuiper.registry import EXCHANGES, Conf
 from kuiper.spec.job import Spec
@@ -16,21 +14,6 @@ KEY = f"algorithm.{EXCHANGES}"
 TAKERS = (LOCAL_UPDATE, SERVER_MESSAGE, SERVER_UPDATE)
 """The functions that are called in each exchange."""
 _ONE_EXCHANGE = "leave out one of the two"
-
-
-def with_owner(algorithm: dict[str, Any], folder: Path) -> dict[str, Any]:
-    """Return a user's group file that inherits `exchanges`, with the parameter kept from the subclass.
-
-    A subclass whose constructor has a parameter of that name keeps it, as in the releases before this key.
-    """
-    inherited = [each["_bounds_"][EXCHANGES] for each in registry.table("algorithm").values() if EXCHANGES in each]
-    bounds, beside = algorithm.get("_bounds_"), algorithm.get("_beside_") or []
-    if not (isinstance(bounds, dict) and bounds.get(EXCHANGES) in inherited and isinstance(beside, list)):
-        return algorithm
-    if EXCHANGES not in targets.constructor_names(str(algorithm.get("_target_")), folder):
-        return algorithm | {"_beside_": [*dict.fromkeys([*beside, EXCHANGES])]}
-    value = algorithm.get(EXCHANGES)
-    return without_parameter(algorithm, EXCHANGES) | ({} if value is None else {EXCHANGES: value})
 
 
 def against_functions(conf: Conf, takes: Mapping[str, bool]) -> Iterator[tuple[str, str, str]]:
@@ -62,11 +45,15 @@ def _against_settings(conf: Conf) -> Iterator[tuple[str, str]]:
 
 def check(conf: dict[str, Any], spec: Spec, simulate: bool, report: Report) -> None:
     """Report the settings that several exchanges cannot go with, and the signatures that are known."""
+    algorithm, folder = conf["algorithm"], spec.path.parent
+    own_names = targets.constructor_names(str(algorithm.get("_target_")), folder)
+    if EXCHANGES in own_names and EXCHANGES in algorithm.get("_beside_", ()):
+        report(KEY, f"is kuiper's key, and is not passed to {algorithm['_target_']}", "rename that class's parameter")
     if (count := registry.exchanges(conf)) == 1:
         return
     for reason, remedy in _against_settings(conf):
         report(KEY, f"is {count}, and {reason}", remedy)
-    takes, folder = {}, spec.path.parent
+    takes = {}
     for key in (key for key in TAKERS if inline.is_inline(conf[key])):
         if (names := targets.parameters(conf[key]["_target_"], folder)) is None:
             takes[key] = True  # Building the job will tell.

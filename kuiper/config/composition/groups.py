@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from kuiper.config import inline, metadata, tree, uses
-from kuiper.config.bounds import exchanges, own_server
+from kuiper.config.bounds import own_server
 from kuiper.config.choices import Choice
 from kuiper.config.composition.draft import Draft
 from kuiper.errors import SpecError
@@ -38,8 +38,6 @@ def compose_groups(draft: Draft, values: dict[str, Any]) -> Composed | None:
     if (conf := _tree_of(draft, made)) is None:
         return None
     _report_unknown_keys(draft, conf)
-    if isinstance(conf.get("algorithm"), dict):
-        conf["algorithm"] = exchanges.with_owner(conf["algorithm"], draft.spec.path.parent)
     parameters = _declared_parameters(draft, conf, made)
     draft.good = set(VALUES) | set(parameters)
     if "algorithm" not in parameters:

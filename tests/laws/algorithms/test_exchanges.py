@@ -338,14 +338,19 @@ def subclass(tmp_path, job):
     return subclass
 
 
-@pytest.mark.parametrize(("lines", "parameters"), [("exchanges: 2", {}), ("", {"exchanges": 2}), ("_beside_: [note]\nnote: 1", {"exchanges": 2})])
+@pytest.mark.parametrize(("lines", "parameters"), [("exchanges: 2", {}), ("", {"exchanges": 2}), ("_beside_: [exchanges, note]\nnote: 1", {"exchanges": 2})])
 def test_a_subclass_has_exchanges_without_getting_the_key(subclass, lines, parameters):
     assert_like(corrected, subclass("Strict", lines, TWO, **parameters))
 
 
-@pytest.mark.parametrize(("lines", "value"), [("exchanges: 0.5", 0.5), ("exchanges: 1", 1), ("", 5)])
-def test_a_subclass_keeps_its_own_parameter_of_that_name(subclass, lines, value):
-    assert column(subclass("Owning", lines, {"rounds": 1}), "own") == [value]
+@pytest.mark.parametrize("lines", ["exchanges: 1", "exchanges: 3", ""])
+def test_a_subclass_with_its_own_parameter_of_that_name_is_refused(subclass, lines):
+    with pytest.raises(KuiperError, match="(?s)algorithm.exchanges.*not passed to .*Owning.*rename"):
+        subclass("Owning", lines, {"rounds": 1})
+
+
+def test_a_subclass_that_takes_the_key_out_of_beside_gets_its_value(subclass):
+    assert column(subclass("Owning", "_beside_: []\nexchanges: 3", {"rounds": 1}), "own") == [3]
 
 
 def test_a_subclass_that_asks_its_clients_itself_is_refused(subclass):
