@@ -20,22 +20,26 @@ log = logging.getLogger(__name__)
 
 VALIDATION_LOSS = re.compile(r"val(id|idation)?[_/. -]?loss|loss[_/. -]?val(id|idation)?", re.IGNORECASE)
 _REMEDY = "use self.current_epoch or self.global_step, and pass other numbers to the model"
+_BATCH_REMEDY = "move its code into training_step and validation_step"
+_UPDATE_REMEDY = "remove it, and set `schedule` or `clip_grad_norm`, or write the optimizer's steps in a `local_update`"
+_PARTS_OF_STEP = {
+    **dict.fromkeys(("on_before_batch_transfer", "on_after_batch_transfer"), _BATCH_REMEDY),
+    **dict.fromkeys(("backward", "optimizer_step", "configure_gradient_clipping"), _UPDATE_REMEDY),
+}
+"""Hooks that replace a part of a Trainer's step, so that training without them is another method, with a remedy."""
 _HOOKS = (
     "setup",
     "teardown",
     "prepare_data",
     "configure_model",
     "configure_callbacks",
-    "configure_gradient_clipping",
-    "backward",
-    "optimizer_step",
     "optimizer_zero_grad",
     "lr_scheduler_step",
     "transfer_batch_to_device",
     "train_dataloader",
     "val_dataloader",
 )
-"""Hooks of a LightningModule that kuiper does not call, besides all whose names start with `on_`."""
+"""Other hooks of a LightningModule that kuiper does not call, besides all whose names start with `on_`."""
 
 
 def lightning(model: Any, batch: Any, step: int) -> dict[str, Any]:
@@ -138,6 +142,9 @@ def check_lightning(model: Any, train_step: Any, has_own_code: bool) -> None:
             "move its optimizer steps to a `local_update`",
             key="train_step",
         )
+    for name, remedy in _PARTS_OF_STEP.items():
+        if defines(model, name):
+            raise SpecError(f"is lightning, and kuiper does not call the module's {name}", remedy, key="train_step")
     hooks = [name for name in dir(type(model)) if (name in _HOOKS or name.startswith("on_")) and defines(model, name)]
     if hooks:
         log.warning("train_step: kuiper does not call these hooks of the model: %s", ", ".join(hooks))

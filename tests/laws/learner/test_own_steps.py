@@ -400,6 +400,13 @@ def test_lightning_uses_the_modules_steps_optimizer_and_scheduler(tmp_path, capl
     assert "training_step is not called" in caplog.text
 
 
+@pytest.mark.parametrize("hook", ["on_before_batch_transfer", "on_after_batch_transfer", "backward", "optimizer_step", "configure_gradient_clipping"])
+def test_lightning_refuses_a_hook_that_replaces_a_part_of_the_step(tmp_path, monkeypatch, hook):
+    monkeypatch.setattr(mine.Lit, hook, lambda self, *arguments: None, raising=False)
+    with pytest.raises(SpecError, match=f"does not call the module's {hook}"):
+        run(tmp_path, {"model": own("Lit"), "train_step": "lightning", "optimizer": None})
+
+
 @pytest.mark.parametrize("function", [STEP, UPDATE, {"loss": own("triplet")}], ids=["train_step", "local_update", "loss"])
 def test_oort_uses_the_batch_loss_where_there_is_none_per_sample(function, tmp_path, caplog):
     conf = job("fedavg") | {"selector": "oort", "batch_size": 15} | function
