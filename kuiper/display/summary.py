@@ -22,7 +22,7 @@ from kuiper.display.script_output import failure_lines, sharing_lines, written_l
 from kuiper.display.search import search_lines, tuned_summary
 from kuiper.errors import KuiperError
 from kuiper.results.attack_shares import share_lines
-from kuiper.results.caveats import caveat_lines
+from kuiper.results.caveats import NO_SCORES, caveat_lines
 from kuiper.results.disturbances import disturbance_lines
 from kuiper.results.notes import NUMBERS, WARNING
 
@@ -67,6 +67,8 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus], told: Told
     yield from identical_lines(jobs, statuses)
     yield from (f"  {line}" for line in told.new(study_lines(jobs, word)))
     yield from _warnings(jobs, told)
+    unscored = next((status.caveats for status in statuses if NO_SCORES in status.caveats), {})
+    yield from (f"  {line}" for line in caveat_lines(unscored))
     yield from (f"  {line}" for line in tracker_lines(jobs, statuses))
     yield from (f"  {line}" for line in (*written_lines(jobs, word), *sharing_lines(jobs)))
     yield from _breakdown(selecting(jobs)[0] or name, word, jobs)
