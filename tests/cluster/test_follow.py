@@ -32,7 +32,9 @@ def test_no_line_is_lost_or_doubled(lab: Lab, tmp_path: Path, request: pytest.Fi
 
     wait_for(lambda: len(out.read_text().splitlines()) > 20 and reached())
     host.stop()
-    wait_for(lambda: f"{host.address} port {host.port}: it cannot be reached" in err.read_text())
+    # Only the first reason is told, and the host may have gone during a read.
+    reasons = f"{host.address} port {host.port}: it cannot be reached", f"{host.address}: the connection was lost"
+    wait_for(lambda: any(reason in err.read_text() for reason in reasons))
     wait_for(lambda: not reached()[-1])
     rotate(str(log), 0, 3)  # and what is written after it is longer than what was before
     wait_for(lambda: log.stat().st_size > (log.parent / "log.1").stat().st_size)
