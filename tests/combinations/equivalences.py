@@ -9,10 +9,12 @@ import math
 import random
 import re
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import torch
 
@@ -21,6 +23,7 @@ from kuiper.config import inferred
 from kuiper.config.compose import compose
 from kuiper.config.metadata import CARRIED
 from kuiper.results.settings import hidden_differences
+from kuiper.runtime.build.settings import Settings
 from tests.combinations import plain
 from tests.combinations.features import DESTRUCTIVE, LARGE
 from tests.combinations.jobs import Job, goes_by_client, loaded, mine, refusal, with_own
@@ -306,7 +309,8 @@ class Comparison:
     def _run(self, job: Job, applied: list[str]) -> Outcome:
         if applied[0] in PLACEMENTS:
             return as_processes(job, self.root, 2)
-        return outcome_of(job, self.root, tuple(name for name in applied if name in STOPS))
+        with _uncharged_teacher() if "global_model" in applied else nullcontext():
+            return outcome_of(job, self.root, tuple(name for name in applied if name in STOPS))
 
     def _beyond_rounding(self, found: dict[Any, float]) -> dict[Any, float]:
         """Selecting and quantizing can turn a rounding error into a large one. Nudged runs show where they do."""
@@ -318,6 +322,17 @@ class Comparison:
                 noise = self._noise[nudge - 1]
                 found = {key: each for key, each in found.items() if each > NOISE * noise.get(key, 0)}
         return found
+
+
+def _uncharged_teacher():
+    """Check the compute factor of a step with a teacher, and run it on a plain step's clock, since times decide who counts."""
+    build = Settings.clock
+
+    def clock(settings, compute_factor=None):
+        assert compute_factor in (1.33, None)  # None for a model without matrix products
+        return build(settings)
+
+    return mock.patch.object(Settings, "clock", clock)
 
 
 def _distances(first: Outcome, second: Outcome, more_evaluations: bool = False) -> dict[Any, float]:

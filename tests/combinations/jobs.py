@@ -177,7 +177,8 @@ def _with_problem(ids: tuple[str, ...], conf: dict[str, Any]) -> Job:
     else:
         network = {"bigram" if task == "language" else "bag_of_words": {}} if inputs == "tokens" else {"mlp": {"hidden": [6]}}
     conf = {"task": registry.table("dataset").get(name, {}).get("_task_", task) if "task" not in names else task} | conf
-    loss = f"{task} {conf.get('loss') or registry.table('task')[task]['_losses_'][0]}"
+    written = None if "recipe" in names else conf.get("loss")  # A recipe's cross entropy is also the nll of log-probabilities.
+    loss = f"{task} {written or registry.table('task')[task]['_losses_'][0]}"
     job = Job(ids, conf, task, loss, data, network)
     job = job.changed(dataset=data, model=mine("network", of=network) if "kind" in network else network)
     if any(each.startswith("client_dataset") for each in ids) and "dataset" not in names:

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import cached_property
+from statistics import fmean
 from typing import Any
 
 import numpy as np
@@ -115,6 +116,12 @@ class FedBuff(FedAvg):
     def _origins(self, step: int, updates: Gathered) -> list[tuple[torch.Tensor, int]]:
         rows, size = self._rows_by_step, self.job.learner.size
         return [(rows[sent][:size], step - sent) for sent in map(int, updates.columns[STEP])]
+
+    def _work_behind(self, step: int, counted: Gathered) -> tuple[float | np.ndarray, float, float]:
+        """A client trains with the learning rate of the round in which it began."""
+        began = counted.columns[STEP][self.honest(counted.nodes)].tolist() or [step]
+        scale = fmean(self.lr_scale(int(each)) for each in began)
+        return self._planned_work(step)[0], scale, scale
 
     def _record_outcome(self, server: Server, measured: dict[str, Any]) -> None:
         self._rows_by_step = {}  # before the evaluation needs memory

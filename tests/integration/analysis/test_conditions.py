@@ -220,6 +220,17 @@ def test_a_run_measures_what_it_did(tmp_path, conf, expected):
     assert {name: found[name] for name in expected} == expected
 
 
+@pytest.mark.parametrize("step", [{}, own("loop")], ids=["built-in", "local_update"])
+def test_a_stale_update_has_the_rate_of_the_round_in_which_it_began(tmp_path, step):
+    conf = {"algorithm": {"fedbuff": {"buffer": 2, "concurrency": 3, "local_steps": 1}}, "rounds": 4,
+            "schedule": {"_target_": "torch.optim.lr_scheduler.ExponentialLR", "gamma": 0.5}}
+    steps = events(run(tmp_path, conf | step), "step")
+    ages = [each["staleness"] for each in steps]
+    assert any(map(any, ages))
+    expected = [np.mean([0.1 * 0.5 ** (before - age) for age in own_ages]) for before, own_ages in enumerate(ages)]
+    assert [each["conditions"].get("lr", 0.1) for each in steps] == pytest.approx(expected)
+
+
 @pytest.mark.parametrize("conf, expected", [
     (EPOCH, "reset"), (EPOCH | own("loop"), "reset"), (federated("twice"), "reset"), (EPOCH | own("carrying"), "kept"),
     (federated("keeping"), "kept"), (federated("keeping") | own("loop"), "kept"), (federated("keeping") | own("with_momentum"), "reset"),
