@@ -67,8 +67,8 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus], told: Told
     yield from identical_lines(jobs, statuses)
     yield from (f"  {line}" for line in told.new(study_lines(jobs, word)))
     yield from _warnings(jobs, told)
-    unscored = next((status.caveats for status in statuses if NO_SCORES in status.caveats), {})
-    yield from (f"  {line}" for line in caveat_lines(unscored))
+    unscored = [(job, status) for job, status in listed if NO_SCORES in status.caveats]
+    yield from (f"  {line}" for _, status in unscored[:1] for line in caveat_lines(status.caveats))
     yield from (f"  {line}" for line in tracker_lines(jobs, statuses))
     yield from (f"  {line}" for line in (*written_lines(jobs, word), *sharing_lines(jobs)))
     yield from _breakdown(selecting(jobs)[0] or name, word, jobs)
@@ -91,6 +91,8 @@ def study_summary(jobs: Sequence[Job], statuses: Sequence[JobStatus], told: Told
         command = f"logs {failed[0].run_id} --errors"
     elif any(status.state is not State.SUCCEEDED for status in statuses):
         command = f"resume {word}"
+    elif unscored:
+        command = _next_command(*unscored[0])
     else:
         command = f"{'report' if all(map(_has_results, jobs)) else 'collect'} {word}"
     yield f"  next: {program()} {command}"

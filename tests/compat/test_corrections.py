@@ -104,8 +104,9 @@ def test_a_run_of_qfedavg_with_the_mean_local_loss_is_recognised(tmp_path, rules
 
 @pytest.mark.parametrize(("rules", "line", "is_affected"), [
     ("0.12.0", "beta = self.current_epoch / 5", True), ("0.12.0", "beta = 1", False), ("0.13.0", "beta = self.global_step", False),
+    ("0.12.0", "def on_after_batch_transfer(self, batch, index): ...", True), ("0.12.0", "def backward(ctx, gradient): ...", False),
 ])
-def test_a_lightning_module_that_reads_a_counter_is_recognised(tmp_path, rules, line, is_affected):
+def test_a_lightning_module_that_needs_a_trainer_is_recognised(tmp_path, rules, line, is_affected):
     (tmp_path / ".code/abc/spec").mkdir(parents=True)
     (tmp_path / ".code/abc/spec/lit.py").write_text(line)
     (run_dir := tmp_path / "job/run").mkdir(parents=True)

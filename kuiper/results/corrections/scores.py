@@ -10,7 +10,10 @@ from kuiper.results.scoring_plan import OWN, ScoringPlan
 from kuiper.results.script_scores import is_numbered
 
 _IGNORES = re.compile(r"ignore_index|-100\b")
-_COUNTERS = re.compile(r"\.(current_epoch|global_step)\b")
+_NEEDS_TRAINER = re.compile(
+    r"\.(current_epoch|global_step)\b"
+    r"|def (on_(before|after)_batch_transfer|backward|optimizer_step|configure_gradient_clipping)\(\s*self"
+)
 _BY_BATCH = re.compile(r"track_running_stats\W+False")
 _SUMS = re.compile(r"""reduction\s*=\s*["']sum|size_average\s*=\s*False""")
 
@@ -36,9 +39,9 @@ def equally_weighted_parts(run: StoredRun) -> Affected:
     return POSSIBLY if by_position or run.choice("loss").get("weight") else counted_ignored_labels(run)
 
 
-def constant_counters(run: StoredRun) -> Affected:
+def needed_trainer(run: StoredRun) -> Affected:
     is_lightning = run.conf.get("train_step") == "lightning"
-    return POSSIBLY if is_lightning and any(map(_COUNTERS.search, run.used_sources())) else NO
+    return POSSIBLY if is_lightning and any(map(_NEEDS_TRAINER.search, run.used_sources())) else NO
 
 
 def shared_batch_statistics(run: StoredRun) -> Affected:

@@ -79,6 +79,7 @@ def test_an_edit_of_the_scores_reruns_nothing(tmp_path):
 def test_the_summary_of_a_study_says_once_why_its_jobs_have_no_scores(tmp_path):
     said = output("submit", project(tmp_path, script={"scores": ["Accuracy is {top_1}"]}, study=PAIR), "--follow")
     assert " ".join(said.split()).count("no scores: ") == 1
+    assert " logs " in said.rpartition("next:")[2]
 
 
 def test_a_score_with_two_values_per_round_is_left_out_until_the_pattern_names_its_title(tmp_path):
