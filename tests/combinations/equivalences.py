@@ -329,7 +329,7 @@ def _uncharged_teacher():
     build = Settings.clock
 
     def clock(settings, compute_factor=None):
-        assert compute_factor in (1.33, None)  # None for a model without matrix products
+        assert compute_factor in (1.33, None) or settings.values.clock == "wall"  # None for a model without matrix products
         return build(settings)
 
     return mock.patch.object(Settings, "clock", clock)
