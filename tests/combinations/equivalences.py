@@ -196,6 +196,8 @@ INTENDED = [
              "dropout is seeded once per call of the function, and DiLoCo's built-in steps each have a seed"),
     Intended((*STEPS, "own loss", "own evaluate"), lambda job: job.task == "language" and job.has("eval_batch_size"), ALL,
              "the user's test loss is a mean over batches, weighted by their texts and not by their tokens"),
+    Intended((*STEPS, "own loss"), lambda job: job.task == "language" and job.has("grad_accumulation") and job.dataset in ("user_texts", "table"), ALL,
+             "these texts are padded, and the user's loss does not tell how many tokens of an accumulated batch count"),
     Intended(("more evaluations",), lambda job: True, ("diverged *", "* diverged"), "an evaluation may notice a divergence first"),
     Intended(("fork",), lambda job: job.has("save_model=best", "patience", "stop_at"), ALL,
              "a fork looks for its own best model, and goes on where a result has ended its parent"),
