@@ -17,15 +17,19 @@ def samples(count, classes, seed, features=5):
     return torch.randn(count, features, generator=draws) + torch.eye(features)[y], y
 
 
-class Noisy(Dataset):
-    def __init__(self, x, y):
-        self.x, self.y = x, y
+def noisy(x):
+    return x + 0.1 * torch.randn(len(x))
+
+
+class Samples(Dataset):
+    def __init__(self, x, y, transform):
+        self.x, self.y, self.transform = x, y, transform
 
     def __len__(self):
         return len(self.x)
 
     def __getitem__(self, index):
-        return self.x[index] + 0.1 * torch.randn(self.x.shape[1]), self.y[index]
+        return self.transform(self.x[index]), self.y[index]
 
 
 def load(client, log=None, version=0):
@@ -34,10 +38,10 @@ def load(client, log=None, version=0):
         with open(log, "a") as file:
             print(os.environ.get("KUIPER_PROCESS"), client, file=file)
     classes = 3 if client else 2
-    train = Noisy(*samples(SIZES[client], classes, client + 10 * version))
+    train = Samples(*samples(SIZES[client], classes, client + 10 * version), noisy)
     if client == 1:
         train = DataLoader(train, sampler=WeightedRandomSampler(1.0 + 4 * (train.y == 0), len(train)))
-    return train, TensorDataset(*samples(7 + 3 * client, classes, 100 + client))
+    return train, Samples(*samples(7 + 3 * client, classes, 100 + client), torch.clone)
 
 
 def train_only(client):
