@@ -361,7 +361,7 @@ AT_BUILD = {
     "root data has no node to keep a recipe's `state`": lambda job: job.has("aggregator=fltrust_root")
     and job.has(*(f"recipe={name}" for name in ("apfl", "fedala", "fedproto", "fedrod", "moon", "pfedme"))),
     "a prototype is no change of the model, and not every client has it": lambda job: job.has("recipe=fedproto")
-    and (job.declared("aggregator").get("_only_changes_") or (job.declared("aggregator").get("_trusts_") and "partition" in job.conf)),
+    and any(map(job.declared("aggregator").get, ("_only_changes_", "_trusts_"))),
     "the graph changes": lambda job: job.has("topology=own") and "fixed" in job.declared("algorithm").get("_graph_", ()),
     "matched test sets need classes": lambda job: job.has("client_test=matched") and job.task not in ("classification", "binary"),
     "masked test samples cannot be pooled": lambda job: job.has("client_test=pooled") and job.dataset == "user_texts",

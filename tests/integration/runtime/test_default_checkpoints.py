@@ -93,7 +93,7 @@ def test_a_job_that_loses_its_quorum_saves_its_last_evaluated_model(tmp_path: Pa
     assert job.codes[0] == 100 and (about["step"], about["scores"]["top_1"]) == (last["step"], last["top_1"])
 
 
-@pytest.mark.parametrize("obstacle", ["10% of the free disk", "MB of memory", "cannot make"])
+@pytest.mark.parametrize("obstacle", ["10% of the free disk", "B of memory", "cannot make"])
 def test_a_checkpoint_that_cannot_be_written_changes_nothing(
     obstacle: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -103,7 +103,7 @@ def test_a_checkpoint_that_cannot_be_written_changes_nothing(
     (folder := tmp_path / "run" / "ps").mkdir(parents=True)
     if obstacle == "10% of the free disk":
         monkeypatch.setattr(checkpoint_timer, "shutil", SimpleNamespace(disk_usage=lambda _: SimpleNamespace(free=50_000)))
-    elif obstacle == "MB of memory":
+    elif obstacle == "B of memory":
         monkeypatch.setattr(checkpoint_timer, "memory_limit", lambda: 1)
     else:
         (folder / "checkpoint").touch()
