@@ -20,4 +20,6 @@ def test_the_table_is_the_released_one(version, source, home, command, monkeypat
     command("report defence --format csv -o table.csv")
     with open("table.csv") as file:
         rows, released = list(csv.DictReader(file)), expected(version)["defence"]
+    if VERSIONS.index(version) < VERSIONS.index("0.11.0"):  # Such runs keep their numbers, and gain a caveat.
+        released = [row | {"caveats": "possibly wrong scores"} if row["mean"] else row for row in released]
     assert [{column: row[column] for column in released[0]} for row in rows] == released
