@@ -7,7 +7,7 @@ from kuiper.identity.code_digest import digest_of
 RELEASES = {
     "0.11.0": "659f881caec0e655d18e",
     "0.12.0": "53fca2c29a0c328e1c09",
-    "0.13.0": "a930e1f8802888a05f53",
+    "0.13.0": "6a25e074dba0baa76438",
 }
 """The `package_digest` of each release."""
 VERSION_FILE = "kuiper/__init__.py"
