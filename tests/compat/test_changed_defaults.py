@@ -1,6 +1,7 @@
 """A run of 0.11.0 keeps the defaults that it ran with, and is kept apart from jobs under today's."""
 
 import zipfile
+from dataclasses import replace
 
 import pytest
 
@@ -79,7 +80,7 @@ def test_the_run_is_reused_only_with_the_old_value(name, home):
     job, stored = stored_run(name, home)
 
     def finding(overrides):
-        spec = load(home / f"specs/{name}.yml", overrides)
+        spec = replace(load(home / f"specs/{name}.yml", overrides), counts_operations=False)  # test_work_rule.py has that change.
         [(one, config)] = [pair for pair in composed(spec) if pair[0].job_name == job.job_name]
         job.spec_hash = spec_hash(one, config | {"conf": stored["conf"]})  # The stored one covers another home folder.
         job.save()
