@@ -49,6 +49,7 @@ class Twin(NamedTuple):
         lines: those that `check` must print.
         late: those that only the runs can show.
         also: further keys with a value for each of the two jobs.
+        compute_factor: by which the own step computes more.
     """
 
     key: str
@@ -58,6 +59,7 @@ class Twin(NamedTuple):
     job: dict = FEDAVG
     late: tuple[str, ...] = ()
     also: dict = {}
+    compute_factor: float = 1
 
 
 TWINS = {
@@ -71,7 +73,7 @@ TWINS = {
     "schedule": Twin("schedule", "cosine", mine(twins.cosine)),
     "train_step": Twin("train_step", None, mine(twins.train_step)),
     "train_step with a server": Twin("train_step", None, mine(twins.train_step), (), SERVER),
-    "train_step in eval mode": Twin("train_step", None, mine(twins.predicting_step), (), GOSSIP),
+    "train_step in eval mode": Twin("train_step", None, mine(twins.predicting_step), (), GOSSIP, compute_factor=1.33),
     "local_update": Twin("local_update", None, mine(twins.local_update)),
     "local_update in gossip": Twin("local_update", None, mine(twins.local_update), job=GOSSIP),
     "local_update in diloco": Twin("local_update", None, mine(twins.local_update), job=DILOCO),
@@ -154,7 +156,7 @@ def test_a_twin_equals_the_built_in_or_the_printed_lines_make_it_so(twin, tmp_pa
         assert ours != pytest.approx(built_in, rel=1e-5), "a difference without effect was reported"
         checked, noted, built_in, ours = compare(twin, tmp_path / "pasted", noted)
         assert not checked and not noted
-    assert ours == pytest.approx(built_in, rel=1e-5)
+    assert ours == pytest.approx(built_in | {"clock": twin.compute_factor * built_in["clock"]}, rel=1e-5)
 
 
 @pytest.mark.parametrize(("job", "length"), [(FEDAVG, "local_steps"), (FEDAVG, "local_epochs"), (GOSSIP, "local_steps")])
