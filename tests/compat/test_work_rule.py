@@ -21,7 +21,7 @@ def test_a_run_with_its_own_step_is_neither_reused_nor_averaged(name: str, home:
     ledger.register(home / "logs")
     [job], [(spec, config)] = ledger.find(name), composed(load(home / "specs" / f"{name}.yml"), simulate=True)
     stored = ledger.config_of(job)
-    as_released = {key: value for key, value in config["job"].items() if key in stored["job"]}
+    as_released = {key: stored["job"][key] if key == "work_rule" else value for key, value in config["job"].items() if key in stored["job"]}
     job.spec_hash = spec_hash(spec, config | {"job": as_released})  # The stored one is that of another home folder.
     job.final = {"state": "SUCCEEDED", "reason": ""}
     job.save()

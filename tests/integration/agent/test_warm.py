@@ -116,7 +116,9 @@ def test_the_parent_does_not_import_a_module_that_hides_one_of_a_library(tmp_pat
     conf = {**CONF, "model": {"_target_": "net.model"}, "steps": 5, "schedule": "constant"}
     jobs = submit(write_spec(tmp_path, "cells", conf, 0, study={"grid": {"seed": [1, 2]}, "parallel": 1}, allow=["net"]))
     assert states(jobs) == [State.SUCCEEDED] * 2
-    assert set((tmp_path / "logs" / "imports").read_text().splitlines()) == {str(job.run_dir / "work" / "project") for job in jobs}
+    folders = (tmp_path / "logs" / "imports").read_text().splitlines()
+    after_check = {each for each in folders if "/kuiper-check-" not in each}  # `submit` first imports net.py in a scratch folder.
+    assert after_check == {str(job.run_dir / "work" / "project") for job in jobs}
 
 
 def test_a_pause_of_a_watch_ends_with_the_last_job(tmp_path: Path) -> None:
